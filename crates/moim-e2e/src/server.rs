@@ -69,8 +69,14 @@ impl Server {
         self.set("node.silence_ms", 30_000);
     }
 
+    /// Gives database 0 the preset `sessions`. Fallbacks then stand in for its owners, and both sides of a split serve it.
+    pub fn store_sessions(&mut self) {
+        self.flag("--namespace", "0:preset=sessions");
+    }
+
     /// Places odd servers in one data centre and even ones in another, `round_trip_ms` apart.
     /// Each data centre has three zones and three replicas, and requests use `LOCAL_QUORUM`.
+    /// That level makes all databases sloppy.
     pub fn in_two_data_centres(&mut self, round_trip_ms: u32) {
         self.set("node.dc", format!("dc-{}", (self.number - 1) % 2 + 1));
         self.set("node.zone", format!("zone-{}", (self.number - 1) / 2 % 3 + 1));

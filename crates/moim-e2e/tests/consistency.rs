@@ -15,7 +15,7 @@ fn start_with_carts(servers: u16) -> Result<Cluster> {
     Cluster::start_with(servers, |server| {
         server.long_timeouts();
         server.flag("--namespace", "carts:conflict=siblings,sloppy=false");
-        server.flag("--namespace", "0:preset=sessions");
+        server.store_sessions();
     })
 }
 

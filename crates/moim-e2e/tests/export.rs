@@ -230,7 +230,10 @@ fn a_killed_export_continues_and_has_each_key_once() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn an_export_has_the_writes_that_only_fallbacks_hold_or_says_that_it_may_not() -> Result<()> {
-    let cluster = Cluster::start_with(5, Server::long_timeouts)?;
+    let cluster = Cluster::start_with(5, |server| {
+        server.long_timeouts();
+        server.store_sessions();
+    })?;
     let owners = cluster.owners("k")?;
     let fallbacks: Vec<_> =
         cluster.founders().into_iter().filter(|it| !owners.contains(it)).collect();

@@ -40,6 +40,7 @@ fn a_split_neither_loses_writes_nor_brings_back_removed_counts() -> Result<()> {
     let cluster = Cluster::in_namespaces(5, 5)?;
     cluster.configure_all(|server| {
         server.long_timeouts();
+        server.store_sessions();
         server.set("node.silence_ms", 5_000);
         server.set("node.memtable_bytes", 1 << 20);
     });

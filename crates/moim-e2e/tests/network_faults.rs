@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use moim_e2e::libraries::{Event, Kind, Libraries, Mode};
-use moim_e2e::{Cluster, Connection, LinkQuality, Reply, Workload, Writer, eventually, wait_until};
+use moim_e2e::{
+    Cluster, Connection, LinkQuality, Reply, Server, Workload, Writer, eventually, wait_until,
+};
 
 const ALL: [u16; 3] = [1, 2, 3];
 /// How long a cut lasts where a scenario checks that nothing happens during it.
@@ -18,6 +20,13 @@ fn start(cluster: Cluster) -> Result<Cluster> {
     cluster.configure_all(|server| server.flag("--namespace", "strict:sloppy=false"));
     cluster.start_founders()?;
     Ok(cluster)
+}
+
+/// Starts five servers whose database 0 uses fallbacks.
+fn start_session_store() -> Result<Cluster> {
+    let cluster = Cluster::in_namespaces(5, 5)?;
+    cluster.configure_all(Server::store_sessions);
+    start(cluster)
 }
 
 fn heal(cluster: &Cluster) -> Result<()> {
@@ -34,18 +43,23 @@ fn a_majority_continues_and_a_minority_rejects_strict_writes() -> Result<()> {
         let cut = || cluster.network().cut(&[minority], &majority);
         clients.recover_from(&format!("server {minority} is cut off"), cut)?;
         for number in 0..5 {
-            let put = |server| cluster.put(server, &format!("/v1/kv/strict/{number}?w=2"), "x");
+            let put =
+                |server, key| cluster.put(server, &format!("/v1/kv/strict/{key}{number}?w=2"), "x");
             for server in majority {
-                let response = put(server)?;
+                let response = put(server, "accepted")?;
                 ensure!(response.status == 204, "server {server}: {}", response.text());
             }
-            let response = put(minority)?;
+            let response = put(minority, "rejected")?;
             let problem = response.json()?;
             ensure!(response.status == 503, "the minority returns {}", response.status);
-            // An isolated owner does not keep the write, so it cannot appear after the cut.
-            ensure!(problem["needed"] == 2 && problem["got"] == 0, "{problem}");
+            ensure!(problem["needed"] == 2 && problem["maybe_applied"] == false, "{problem}");
         }
         clients.continue_through("the cut ends", || heal(&cluster))?;
+        for number in 0..5 {
+            let response =
+                cluster.get(minority, &format!("/v1/kv/strict/rejected{number}?r=ALL"))?;
+            ensure!(response.status == 404, "a rejected write was kept: {response:?}");
+        }
     }
     clients.finish_and_verify(&cluster)
 }
@@ -98,7 +112,7 @@ fn no_command_fails_on_slow_or_lossy_links() -> Result<()> {
 #[test]
 #[ignore = "long, timed"]
 fn five_servers_survive_two_faults_at_once() -> Result<()> {
-    let cluster = start(Cluster::in_namespaces(5, 5)?)?;
+    let cluster = start_session_store()?;
     let mut clients = Libraries::start(&cluster, Mode::WithStrict)?;
     // In a sloppy namespace, a read may miss a write that a fallback has not handed over yet.
     let is_sloppy_miss = |event: &Event| Ok(event.kind == Kind::Lost && !event.is_strict());
@@ -132,8 +146,8 @@ fn five_servers_survive_two_faults_at_once() -> Result<()> {
 /// Whether server 1 or 2 rejected a read of a key whose owners are all on the other side.
 fn is_out_of_reach(cluster: &Cluster, minority: &[String], event: &Event) -> Result<bool> {
     let is_on_minority = ["node 1: ", "node 2: "].iter().any(|it| event.message.starts_with(it));
-    if !is_on_minority || !event.message.contains("UNAVAILABLE") || !event.message.contains("read")
-    {
+    // A failed write of a sloppy namespace says `write at`.
+    if !is_on_minority || !event.message.contains("UNAVAILABLE request at ") {
         return Ok(false);
     }
     let replicas = cluster.replicas(3, &event.key)?;
@@ -184,7 +198,7 @@ fn joins_during_a_cut_end_in_one_ring() -> Result<()> {
 #[test]
 #[ignore = "long, timed"]
 fn a_server_removed_during_a_cut_hands_over_its_hints_before_it_exits() -> Result<()> {
-    let cluster = start(Cluster::in_namespaces(5, 5)?)?;
+    let cluster = start_session_store()?;
     let network = cluster.network();
     let owners = cluster.owners("{kept}")?;
     let others: Vec<u16> = (1..=5).filter(|server| !owners.contains(server)).collect();

@@ -85,10 +85,10 @@ fn swapdb_reaches_open_connections_watches_and_blocked_clients() -> Result<()> {
 #[ignore = "long"]
 fn a_swap_survives_restarts_backups_and_the_deletion_of_the_other_namespace() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
-    cluster.moim(&["namespace", "create", "next"])?.successful()?;
+    cluster.moim(&["namespace", "create", "next", "sloppy=true"])?.successful()?;
     let client = &mut cluster.redis(1)?;
-    check(client, "SET k stale; SELECT next; SET k fresh; SWAPDB 0 next", "sloppy is 'true'")?;
-    cluster.moim(&["namespace", "set", "next", "sloppy=true"])?.successful()?;
+    check(client, "SET k stale; SELECT next; SET k fresh; SWAPDB 0 next", "sloppy is 'false'")?;
+    cluster.moim(&["namespace", "set", "next", "sloppy=false"])?.successful()?;
     check(client, "ACL SETUSER app on nopass ~* +@all db=0", "OK")?;
     let app = &mut cluster.redis(2)?;
     check(app, "AUTH app x; SWAPDB 0 next", "NOPERM")?;

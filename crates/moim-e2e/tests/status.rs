@@ -109,7 +109,10 @@ fn only_the_server_that_is_cut_off_is_not_ready() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_minority_that_serves_through_fallbacks_stays_ready() -> Result<()> {
-    let cluster = Cluster::start_with(5, Server::long_timeouts)?;
+    let cluster = Cluster::start_with(5, |server| {
+        server.long_timeouts();
+        server.store_sessions();
+    })?;
     cluster.kill(&[3, 4, 5])?;
     cluster.await_connected(&[1, 2], 2)?;
     cluster.await_ready(1)?;

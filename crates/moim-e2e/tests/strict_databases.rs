@@ -90,7 +90,7 @@ fn ensure_refused(reply: &Reply, what: &str) -> Result<()> {
 fn servers_of(cluster: &Cluster, key: &str) -> Result<Vec<u16>> {
     let (replicas, members) = (cluster.replicas(1, key)?, cluster.members(1)?);
     let owners = members.iter().filter(|it| replicas.iter().any(|copy| copy["node"] == it["node"]));
-    let peers: Vec<_> = owners.filter_map(|it| it["peer"].as_str()).collect();
+    let peers: Vec<_> = owners.filter_map(|it| it["addresses"]["peer"].as_str()).collect();
     let has_copy = |&server: &u16| {
         let host = format!("{}:", cluster.addresses(server).peer.ip());
         peers.iter().any(|peer| peer.starts_with(&host))

@@ -83,6 +83,9 @@ func classify(err error) string {
 	var network *net.OpError
 	if errors.As(err, &reply) {
 		cause := strings.TrimPrefix(reply.Error(), "EXECABORT Transaction discarded because of: ")
+		if strings.HasPrefix(cause, "LOADING NOQUORUM ") {
+			return "NOQUORUM"
+		}
 		code, _, _ := strings.Cut(cause, " ")
 		return code
 	}
@@ -105,7 +108,7 @@ func (r *recorder) perform(client *redis.Client, target *object, op operation) b
 	} else {
 		class := classify(err)
 		r.errors[class]++
-		if op.isRead || class == "NOQUORUM" || class == "refused" {
+		if op.isRead || class == "NOQUORUM" || class == "LOADING" || class == "refused" {
 			return false
 		}
 		// The write may take effect at any later time. A place after all reads is the same as never.

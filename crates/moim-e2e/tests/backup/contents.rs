@@ -56,6 +56,8 @@ fn every_kind_of_namespace_is_saved_while_a_server_is_down() -> Result<()> {
 fn the_caches_and_notifications_that_clients_configure_are_restored() -> Result<()> {
     let cluster = Cluster::start_with(1, |server| {
         server.long_timeouts();
+        // A cache is strict, so this shows below that database 0 has not become one.
+        server.store_sessions();
         server.flag("--namespace", "pages:max_bytes=1MiB,when_full=evict");
     })?;
     run(&cluster, "0", "CONFIG SET maxmemory-policy allkeys-lru notify-keyspace-events Ex")?;

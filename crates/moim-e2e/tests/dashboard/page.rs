@@ -19,6 +19,7 @@ const BACKGROUND_BYTES_PER_SECOND: u32 = 256 << 10;
 fn the_dashboard_shows_what_happens_to_the_cluster() -> Result<()> {
     let cluster = Cluster::start_with(4, |server| {
         server.long_timeouts();
+        server.store_sessions();
         server.password = Some(PASSWORD.to_owned());
         server.flag("--namespace", "carts:conflict=siblings,sloppy=false");
         server.set("node.background_bytes_per_second_min", BACKGROUND_BYTES_PER_SECOND);

@@ -240,7 +240,7 @@ fn an_interrupted_script_is_atomic(setup: &Setup) -> Result<()> {
 }
 
 fn writes_of_an_isolated_owner_erase_nothing(setup: &Setup) -> Result<()> {
-    for setup in [&setup.with_policy("sloppy=false"), setup] {
+    for setup in ["sloppy=false", "sloppy=true"].map(|it| setup.with_policy(it)) {
         let testbed = setup.start(3)?;
         let (cluster, [first, second, _]) = (&testbed.cluster, testbed.owners);
         let [a, b, plain, list] = ["a", "b", "plain", "list"].map(|name| testbed.key(name));
@@ -321,7 +321,7 @@ fn a_slow_script_stays_isolated(setup: &Setup) -> Result<()> {
 }
 
 fn a_cut_link_delivers_no_job_twice(setup: &Setup) -> Result<()> {
-    for setup in [setup, &setup.with_policy("sloppy=false")] {
+    for setup in ["sloppy=true", "sloppy=false"].map(|it| setup.with_policy(it)) {
         let testbed = setup.start(3)?;
         let (cluster, [first, second, _]) = (&testbed.cluster, testbed.owners);
         let [jobs, a, b, c] = ["jobs", "a", "b", "c"].map(|name| testbed.key(name));

@@ -39,7 +39,9 @@ impl Operation {
 
     /// Whether the operation succeeded or has an unknown outcome.
     pub(crate) fn may_have_run(&self) -> bool {
-        self.reply.error_code().is_none_or(|code| !NOT_EXECUTED.contains(&code))
+        // The first word decides, because `LOADING UNAVAILABLE` promises more than `UNAVAILABLE`.
+        let code = self.reply.error().and_then(|error| error.split(' ').next());
+        code.is_none_or(|code| !NOT_EXECUTED.contains(&code))
     }
 
     pub(crate) fn is_in_doubt(&self) -> bool {

@@ -12,7 +12,7 @@
 //!
 //! All scenarios need root. Three variables help to investigate a failure:
 //!
-//! - `FENCED_POLICY` replaces the namespace's policy, as in `sloppy=false` or `mode=consistent`.
+//! - `FENCED_POLICY` replaces the namespace's policy, as in `sloppy=true` or `mode=consistent`.
 //! - `FENCED_TIMEOUT_MS` replaces the servers' request timeout.
 //! - `FENCED_OUTPUT` names a directory, in which the suite saves each history and the servers' logs.
 

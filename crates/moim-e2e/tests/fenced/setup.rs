@@ -71,7 +71,8 @@ impl Setup {
             owners,
             tags,
             spans_slots: false,
-            has_fenced_steps: policy.is_none_or(|it| it == "mode=available"),
+            has_fenced_steps: policy
+                .is_none_or(|it| matches!(&*it, "mode=available" | "preset=sessions")),
             orders_plain_writes: self.orders_plain_writes.into(),
             timeout: self.timeout,
         })

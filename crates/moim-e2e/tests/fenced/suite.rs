@@ -96,7 +96,17 @@ fn six_nodes_survive_every_fault() -> Result<()> {
 #[test]
 #[ignore = "long, alone"]
 fn five_nodes_survive_one_fault_of_each_kind() -> Result<()> {
-    let testbed = Setup::this_build()?.start(5)?;
+    survives_one_fault_of_each_kind(&Setup::this_build()?)
+}
+
+#[test]
+#[ignore = "long, alone"]
+fn five_nodes_with_fallbacks_survive_one_fault_of_each_kind() -> Result<()> {
+    survives_one_fault_of_each_kind(&Setup::this_build()?.with_policy("preset=sessions"))
+}
+
+fn survives_one_fault_of_each_kind(setup: &Setup) -> Result<()> {
+    let testbed = setup.start(5)?;
     let [first, second, _] = testbed.owners;
     let report = load::run(&testbed, |load| {
         fail_first_owner(load)?;

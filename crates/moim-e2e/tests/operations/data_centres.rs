@@ -37,6 +37,7 @@ fn a_data_centre_is_added_and_lost_and_its_backup_restores_elsewhere() -> Result
         });
     }
     cluster.start_founders()?;
+    moim(&cluster, "namespace set 15 --for sessions")?.successful()?;
     moim(&cluster, "namespace create jobs --for queue")?.successful()?;
     moim(&cluster, "namespace create strict r=2 w=2 sloppy=false")?.successful()?;
     for name in NAMESPACES {
@@ -55,8 +56,6 @@ fn a_data_centre_is_added_and_lost_and_its_backup_restores_elsewhere() -> Result
 
 fn add_oregon(cluster: &Cluster) -> Result<()> {
     let mut manual = Runbook::open("../operations/data-centres")?;
-    // The first block is the example of the presets.
-    manual.take_next()?;
     manual.run_next(cluster)?;
     moim(cluster, "namespace place seoul:3,oregon:3")?.exited_with(1)?;
     cluster.join(&[4, 5, 6])?;
@@ -69,7 +68,10 @@ fn add_oregon(cluster: &Cluster) -> Result<()> {
     ensure!(again["plans"] == json!({}), "{again}");
 
     moim(cluster, "namespace create later")?.successful()?;
-    for (name, level) in [("15", "LOCAL_QUORUM"), ("strict", "QUORUM"), ("later", "QUORUM")] {
+    // Only a sloppy namespace gets local levels.
+    for (name, level) in
+        [("15", "LOCAL_QUORUM"), ("0", "QUORUM"), ("strict", "QUORUM"), ("later", "QUORUM")]
+    {
         let found = policy(cluster, name)?;
         ensure!(found["n"] == json!({"seoul": 3, "oregon": 3}) && found["w"] == level, "{found}");
     }

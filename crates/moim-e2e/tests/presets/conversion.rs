@@ -128,7 +128,16 @@ fn a_context_from_before_a_preset_covers_no_later_sibling() -> Result<()> {
         bail!("no context")
     };
     run(&cluster, 1, "1", "FLUSHDB")?;
+    // The same preset keeps the database, so the context stays valid.
     convert(&cluster, "create 1 --for siblings ttl_ms=1h")?;
+    run(&cluster, 1, "1", "MOIM.PUT cart new")?;
+    run(&cluster, 1, "1", &format!("MOIM.PUT cart stale CONTEXT {context}"))?;
+    let siblings = run(&cluster, 1, "1", "MOIM.GET cart")?.to_string();
+    ensure!(siblings.contains("\"new\"") && siblings.contains("\"stale\""), "{siblings}");
+
+    run(&cluster, 1, "1", "FLUSHDB")?;
+    convert(&cluster, "set 1 --for sessions")?;
+    convert(&cluster, "set 1 --for siblings")?;
     run(&cluster, 1, "1", "MOIM.PUT cart new")?;
     ensure!(run(&cluster, 1, "1", &format!("MOIM.PUT cart stale CONTEXT {context}")).is_err());
     ensure!(run(&cluster, 1, "1", "GET cart")? == Reply::from("new"));
@@ -153,6 +162,10 @@ fn the_configuration_names_presets_and_a_restore_keeps_them() -> Result<()> {
         .write_file("presets.toml", format!("{founded}3.preset = 'locks'\n4.preset = 'carts'"))?;
     cluster.restart(&[1, 2, 3])?;
     cluster.await_all_up(&[1, 2, 3])?;
+    // After the founding, only the command makes a database sloppy.
+    let policy = cluster.json(1, "/v1/namespaces/4")?;
+    ensure!(policy["conflict"] == "siblings" && policy["sloppy"] == false, "{policy}");
+    convert(&cluster, "set 4 sloppy=true")?;
     for (database, preset) in [("1", "queue"), ("2", "cache"), ("3", "locks"), ("4", "siblings")] {
         create(&cluster, preset)?;
         eventually("the database has its preset", || ensure_preset(&cluster, database, preset))?;
