@@ -27,6 +27,10 @@ class Server:
         subprocess.run(["rm", "-rf", self.directory], check=False)
 
 
+# The flags with which database 0 of `moim server` stores sessions.
+SESSIONS_PRESET = "--namespace", "0:preset=sessions"
+
+
 class Moim(Server):
     """`nodes` of our own, in one cluster; `settings` as their environment says them. With `is_cluster` they are
     asked at the ports that send clients to a key's owner.

@@ -15,6 +15,7 @@ from typing import Any
 import volumes
 from processes import Processes, Trouble
 
+from .history import LISTED_DATABASE
 from .network import REGIONS, Host, Network
 
 SERVERS_PER_REGION = 3
@@ -92,7 +93,7 @@ class Cluster:
         ports = {"redis": REDIS_PORT, "cluster": CLUSTER_PORT, "http": HTTP_PORT, "peer": PEER_PORT}
         settings = {
             "cluster.n": ",".join(f"{region}:{SERVERS_PER_REGION}" for region in REGIONS),
-            "cluster.r": "LOCAL_QUORUM", "cluster.w": "LOCAL_QUORUM", "node.far_delay_ms": ROUND_TRIP_MS // 2,
+            "node.far_delay_ms": ROUND_TRIP_MS // 2,
             "node.peer_secret_file": self.directory / "secret", "node.memory_bytes": self.memory_mib << 20,
             "node.shards": SHARDS, "node.refill_bytes_per_second_min": REFILL_BYTES_PER_SECOND,
             "node.disconnect_when_cut_off_ms": 3000, "node.experiments": "true", "node.disk_used_percent_max": 100}
@@ -101,6 +102,7 @@ class Cluster:
             f"--password-file={self.directory / 'password'}", f"--tls-ca={self.authority}",
             f"--tls-cert={self.directory / 'node.pem'}", f"--tls-key={self.directory / 'node.key'}",
             *(f"--set={name}={value}" for name, value in settings.items()),
+            *(f"--namespace={database}:preset=sessions" for database in (0, LISTED_DATABASE)),
             *(f"--listen-{name}={host.address}:{port}" for name, port in ports.items()),
             flag, ",".join(f"{peer.address}:{PEER_PORT}" for peer in peers))
         self.servers[host] = self.launcher.submit(self.processes.start, command, self.logs / f"{host.address}.log").result()

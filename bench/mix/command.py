@@ -22,7 +22,7 @@ from alternatives import Kvrocks, Replicated, Valkey
 from packages import provide
 from processes import Processes
 from results import Results
-from servers import Moim
+from servers import SESSIONS_PRESET, Moim
 
 from mix import client, figures, loads, tables
 from mix.tables import KVROCKS, MOIM, OTHER, TABLES, VALKEY
@@ -53,6 +53,8 @@ def parse(arguments: list[str]) -> argparse.Namespace:
 def stores(options: argparse.Namespace) -> list[Moim | Replicated]:
     programs = [("moim", MOIM, options.binary), ("other", OTHER, options.beside)]
     ours = [Moim(key, label, path, settings={"NODE_MEMORY_BYTES": MEMORY_BYTES}) for key, label, path in programs if path]
+    for server in ours:
+        server.flags += SESSIONS_PRESET
     peers = [Valkey("valkey", VALKEY), Kvrocks("kvrocks", KVROCKS)]
     return [*ours, *(peer for peer in peers if peer.key not in options.without)]
 

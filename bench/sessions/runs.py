@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import meter
 from processes import Processes, Trouble
-from servers import Moim, fetch
+from servers import SESSIONS_PRESET, Moim, fetch
 
 from sessions.clients import Clients, Request, Sessions
 
@@ -85,6 +85,7 @@ def write_all(clients: Clients, sessions: Sessions, write: Callable[[bytes], Req
 def run_load(load: Load, binary: str, directory: str | None) -> Run:
     server = Moim("moim", "Moim", binary, load.nodes,
                   {"NODE_MEMORY_BYTES": 1 << 30, "NODE_MEMTABLE_BYTES": MEMTABLE_BYTES})
+    server.flags += SESSIONS_PRESET
     server.is_cluster = not load.is_plain
     sessions = Sessions(load.keys(), load.pair_bytes, load.is_hash)
     rates = load.reads, load.saves, load.refreshes

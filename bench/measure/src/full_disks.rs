@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use moim_e2e::{Cluster, SmallDisk, eventually};
+use moim_e2e::{Cluster, Server, SmallDisk, eventually};
 
 use crate::gigabytes;
 use crate::growth::has_ten_members;
@@ -46,6 +46,7 @@ pub(crate) fn measure(options: &Options) -> Result<()> {
     let disk_mib = u32::try_from(disk_bytes >> 20)?;
     let servers = [OLD, NEW].concat();
     let cluster = Cluster::new(5)?;
+    cluster.configure_all(Server::store_sessions);
     let mount = |&server: &u16| cluster.mount_small_disk(server, disk_mib);
     let disks = servers.iter().map(mount).collect::<Result<Vec<_>>>()?;
     cluster.start_founders()?;

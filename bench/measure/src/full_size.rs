@@ -35,6 +35,7 @@ pub(crate) struct Options {
 
 pub(crate) fn measure(&Options { keys, memory, rate, seconds, document }: &Options) -> Result<()> {
     let cluster = Cluster::start_with(3, |server| {
+        server.store_sessions();
         server.set("node.memory_bytes", memory);
         // Three nodes share one disk here, so the fill can stall.
         server.set("node.request_timeout_ms", 10_000);

@@ -31,6 +31,7 @@ pub(crate) fn has_ten_members(cluster: &Cluster) -> Result<bool> {
 
 pub(crate) fn measure(&Options { keys, rate, document }: &Options) -> Result<()> {
     let cluster = Cluster::start_with(5, |server| {
+        server.store_sessions();
         server.set("node.background_bytes_per_second_max", rate);
         server.set("node.background_bytes_per_second_min", rate);
         server.set("node.refill_bytes_per_second_min", rate / 2);

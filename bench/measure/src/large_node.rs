@@ -55,6 +55,7 @@ pub(crate) fn measure(options: &Options) -> Result<()> {
         gigabytes(needed)
     );
     let cluster = Cluster::start_with(1, |server| {
+        server.store_sessions();
         server.set("node.memory_bytes", u64::from(options.memory_mib) << 20);
         server.set("node.scrub_bytes_per_second", options.scrub_mb * 1_000_000);
     })?;
