@@ -36,8 +36,9 @@ impl Reply {
     pub fn error_code(&self) -> Option<&str> {
         let mut words = self.error()?.split(' ');
         match (words.next()?, words.next()) {
-            ("LOADING" | "CLUSTERDOWN", Some(code @ ("UNAVAILABLE" | "NOQUORUM"))) => Some(code),
-            (code, _) => Some(code),
+            ("LOADING" | "CLUSTERDOWN", Some(code @ ("UNAVAILABLE" | "NOQUORUM"))) | (code, _) => {
+                Some(code)
+            }
         }
     }
 

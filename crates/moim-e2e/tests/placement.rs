@@ -316,7 +316,9 @@ fn a_cluster_of_release_7_keeps_its_ring_until_the_doctors_remedy_separates_the_
     let (old, new) = (needs::release(7)?, moim_binary()?);
     let cluster = on_hosts(6, &[1, 1, 2, 2, 3, 3, 4])?;
     let founders = cluster.founders();
-    founders.iter().for_each(|&server| cluster.configure(server, |it| it.program.clone_from(&old)));
+    for &server in &founders {
+        cluster.configure(server, |it| it.program.clone_from(&old));
+    }
     cluster.start_founders()?;
     let written = Writer::fill(&cluster, &[1], Workload { keys: 200, ..Workload::default() })?;
     let owners = cluster.json(1, "/v1/ring")?["owner_runs"].clone();
