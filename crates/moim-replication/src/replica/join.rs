@@ -7,7 +7,7 @@ use moim_core::NodeId;
 use moim_core::object::{Header, JoinError, JoinResult, Object, Stamp, Version};
 use moim_protocol::api::{BatchId, ReplicaError};
 use moim_protocol::limits::tombstone;
-use moim_protocol::message::{HELD_BEFORE_START, LONG_HELD, WriteResult};
+use moim_protocol::message::{HELD_BEFORE_START, LONG_HELD, MISSED_BY_STEP, WriteResult};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::{EvictionRule, Safeguard};
 use moim_protocol::stored::StoredObject;
@@ -175,11 +175,16 @@ impl Replica {
     /// is then ordered just before that write.
     fn has_had(&self, held: &Version<()>, new: &Version<()>, state: &NodeState) -> bool {
         let is_told = state.has_bug(Mutation::RevisionsTold);
+        let was_here = self.recent.has(new) || self.recent.has_replaced(new.stamp(), held.stamp());
+        // A write can pass an overdue latch, and the step can still replace it afterwards.
+        let is_missed = || {
+            self.recent.outranked_ms((new.base(), held.stamp()), state.now.mono_ms)
+                == Some(MISSED_BY_STEP)
+        };
         held.stamp() == new.stamp()
             || (new.is_revision() && held.base() > new.base() && !is_told)
             || held.base().is_based_on(new.stamp())
-            || ((self.recent.has(new) || self.recent.has_replaced(new.stamp(), held.stamp()))
-                && !state.has_bug(Mutation::DisplacedForgotten))
+            || (was_here && !is_missed() && !state.has_bug(Mutation::DisplacedForgotten))
     }
 
     /// Remembers an accepted version, because its coordinator may still be counting votes after it

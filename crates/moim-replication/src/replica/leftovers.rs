@@ -188,6 +188,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_refill_looks_for_leftovers_under_the_first_record() {
+        let state = &mut NodeState::first_of_three();
+        assert!(!may_have_left(0, state));
+        state.completeness.refill =
+            moim_state::completeness::Refill::new(PartitionCount::DEFAULT.all());
+        assert!(may_have_left(0, state));
+    }
+
+    #[test]
     fn a_removal_waits_until_the_previous_one_is_durable() {
         let (mut replica, state) = (Replica::new(1, 0), &mut NodeState::first_of_three());
         let partitions = PartitionCount::DEFAULT.all().take(3 * REMOVED_PER_TURN);

@@ -180,6 +180,14 @@ fn a_write_keeps_its_timestamp_if_a_draining_owner_crashes() {
     assert_passes(Settings { workload, ..Settings::of_seed(1_004_242) });
 }
 
+/// In this run, a write passes an overdue latch, and is repeated after the step has replaced it.
+#[test]
+#[ignore = "slow"]
+fn a_write_that_a_late_step_has_missed_gets_a_new_timestamp() {
+    let workload = Some(Workload::Fenced);
+    assert_passes(Settings { workload, pages: true, ..Settings::of_seed(1_005_564) });
+}
+
 /// In this run, the only other owner of a sloppy key crashes just after it has acknowledged a step.
 #[test]
 #[ignore = "slow"]

@@ -58,7 +58,7 @@ pub struct Refill {
 }
 
 impl Refill {
-    pub(crate) fn new(pending: impl Iterator<Item = Partition>) -> Option<Self> {
+    pub fn new(pending: impl Iterator<Item = Partition>) -> Option<Self> {
         let pending: SlabMap<_, _> = pending.map(|partition| (partition, VecMap::new())).collect();
         let partitions = pending.len() as u64;
         let refill = Self {

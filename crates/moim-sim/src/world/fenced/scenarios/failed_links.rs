@@ -106,6 +106,35 @@ fn a_replaced_write_does_not_return_if_an_owner_that_has_served_it_restarts() {
     check_mutations(scenario, &[Mutation::Unguarded(Safeguard::SilentOwners)]);
 }
 
+/// C has served D's write, and replaces it only after a restart.
+#[test]
+fn a_replaced_write_does_not_return_if_an_owner_replaces_it_after_a_restart() {
+    let scenario: Scenario = |act, nodes| {
+        in_all_orders(nodes, |[a, b, c, d, rival], name| {
+            act.cut(&[(c, d), (d, b)], Cut::Hold);
+            let look = act.begin_put(d, name, "old");
+            act.wait(MS);
+            let links = [(rival, a), (rival, c), (b, a), (b, c)];
+            act.cut(&links, Cut::Hold);
+            let new = act.begin_put(rival, name, "new");
+            assert!(act.is_old(a, name));
+            act.world.crash_now(c, true);
+            act.heal(&links);
+            act.heal(&[(d, b)]);
+            assert!(act.is_written(new));
+            act.cut(&between(&[c], &[d]), Cut::Hold);
+            act.world.start(c);
+            act.wait(NOTICE_US);
+            assert!(!act.is_old(c, name));
+            act.heal(&between(&[c], &[d]));
+            act.outcome(look);
+            act.wait(3 * NOTICE_US);
+            !act.is_old(a, name)
+        })
+    };
+    check_mutations(scenario, &[Mutation::DisplacedForgotten]);
+}
+
 /// D has last heard that C is draining, although C serves again.
 #[test]
 fn a_replaced_write_does_not_return_if_an_owner_has_restarted_behind_a_failed_link() {
