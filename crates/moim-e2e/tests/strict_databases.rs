@@ -126,8 +126,23 @@ fn write_in_vain(cluster: &Cluster, server: u16, number: usize) -> Result<()> {
     Ok(())
 }
 
+/// Writes a key with a majority together with one without it. Only a command that has changed nothing may say so.
+fn write_across_sides(cluster: &Cluster, server: u16, [near, far]: [usize; 2]) -> Result<()> {
+    let (mut client, near, far) = (cluster.redis(server)?, key("plain", near), key("plain", far));
+    ensure_refused(&client.call(&["MSET", &near, "late", &far, "late"])?, "MSET")?;
+    client.expect(&["MULTI"])?;
+    client.expect(&["FLUSHDB"])?;
+    client.expect(&["SET", &near, "late"])?;
+    ensure!(client.call(&["EXEC"])?.error_code() == Some("UNAVAILABLE"), "a part of EXEC has run");
+    client.expect(&["SELECT", "1"])?;
+    let reply = client.call(&["MSET", &near, "part", &far, "part"])?;
+    ensure!(reply.error_code() == Some("TIMEOUT"), "MSET key by key: {reply}");
+    Ok(())
+}
+
 fn only_the_majority_decides(cluster: &Cluster, sides: [&[u16]; 2]) -> Result<()> {
     cluster.configure_all(Server::serve_memcached);
+    cluster.configure_all(|server| server.flag("--namespace", "1:key_by_key=true"));
     cluster.start_founders()?;
     let (mut client, mut owners) = (cluster.redis(1)?, Vec::new());
     for number in 0..KEYS {
@@ -157,6 +172,10 @@ fn only_the_majority_decides(cluster: &Cluster, sides: [&[u16]; 2]) -> Result<()
         if !has_majority(side, number) {
             write_in_vain(cluster, server, number)?;
         }
+    }
+    let find = |wanted| (0..KEYS).find(|&number| has_majority(sides[0], number) == wanted);
+    if let Some(numbers) = find(true).zip(find(false)) {
+        write_across_sides(cluster, sides[0][0], numbers.into())?;
     }
     refusals.sort_unstable();
     let (median, longest) = (refusals[refusals.len() / 2], refusals[refusals.len() - 1]);

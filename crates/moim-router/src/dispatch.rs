@@ -229,9 +229,12 @@ impl Connection {
         together: Together,
         needs_backlog: bool,
     ) {
+        let is_write =
+            together != Together::List && jobs.iter().any(|it| !it.request.action.is_read());
         let (missing, replies) =
             (Cell::new(jobs.len()), RefCell::new(vec![Reply::Null; jobs.len()]));
-        let parts = Rc::new(Parts { number, together, missing, bytes: Cell::new(0), replies });
+        let parts =
+            Rc::new(Parts { number, together, is_write, missing, bytes: Cell::new(0), replies });
         for (at, job) in jobs.into_iter().enumerate() {
             self.enqueue(job, Destination::Part(Rc::clone(&parts), at), needs_backlog);
         }
@@ -568,6 +571,7 @@ impl Connection {
 pub(crate) struct Parts {
     number: CommandNumber,
     together: Together,
+    is_write: bool,
     missing: Cell<usize>,
     bytes: Cell<usize>,
     replies: RefCell<Vec<Reply>>,
@@ -589,8 +593,11 @@ impl Parts {
         self.missing.set(self.missing.get() - 1);
         if self.missing.get() == 0 {
             let replies = self.replies.take();
-            let reply =
-                if fits { self.together.combine(replies) } else { reply_too_large(bytes_max) };
+            let reply = if fits {
+                crate::failure::combined(self.together, replies, self.is_write)
+            } else {
+                reply_too_large(bytes_max)
+            };
             connection.client.fill(self.number, reply);
         }
     }

@@ -9,6 +9,7 @@ use moim_protocol::Outcome;
 use moim_protocol::api::Action;
 use moim_protocol::read_window::ReadWindow;
 
+use crate::failure::combined;
 use crate::node::WINDOW;
 use crate::{Call, Connection, Job, Route, Task};
 
@@ -105,6 +106,8 @@ pub fn in_windows(
     let (connection, mut jobs) = (connection.clone(), jobs.peekable());
     let is_program = |job: &Job| matches!(job.request.action, Action::Run(_));
     let copies_values = together == Together::List && jobs.peek().is_some_and(is_program);
+    let is_write =
+        together != Together::List && jobs.peek().is_some_and(|it| !it.request.action.is_read());
     let window_jobs = if copies_values { COPYING_WINDOW } else { WINDOW };
     Box::pin(async move {
         let (router, mut replies, mut bytes) = (&connection.router, Vec::new(), 0);
@@ -132,9 +135,9 @@ pub fn in_windows(
                 return reply_too_large(router.settings.output_bytes_max);
             }
             if together != Together::List {
-                replies = vec![together.combine(replies)];
+                replies = vec![combined(together, replies, is_write)];
             }
         }
-        together.combine(replies)
+        combined(together, replies, is_write)
     })
 }

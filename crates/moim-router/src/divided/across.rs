@@ -116,8 +116,14 @@ pub(crate) fn run<'a>(
                 outcome => matches!(outcome, Outcome::Failed(_)),
             };
             let failed = node.all_silently(requests).await.into_iter().find(is_failure);
-            return failed
-                .unwrap_or_else(|| Outcome::Ran(connection.router.node.publish_attached(result)));
+            return match failed {
+                Some(Outcome::Failed(why)) => {
+                    let error = failure::reply(&why, template.namespace, node);
+                    outcome_of(Refusal::Other(failure::after_other_parts(error)))
+                }
+                Some(error) => error,
+                None => Outcome::Ran(connection.router.node.publish_attached(result)),
+            };
         }
         outcome_of(Refusal::Other(Reply::error(format!(
             "ERR other clients changed the keys during each of {ATTEMPTS_MAX} attempts; nothing was changed. Give all keys \

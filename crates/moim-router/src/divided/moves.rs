@@ -181,7 +181,8 @@ impl Move {
     async fn rename(&self, connection: &Connection) -> Result<Moved, Reply> {
         let mut context = None;
         for copies in 0..COPIES_PER_RENAME_MAX {
-            let Some(source) = read(&self.from, connection).await? else {
+            let failed = |error| if copies > 0 { failure::after_other_parts(error) } else { error };
+            let Some(source) = read(&self.from, connection).await.map_err(failed)? else {
                 // A client that deleted the source since the last copy did so after the rename.
                 return Ok(if copies > 0 && !self.if_missing {
                     Moved::Done
@@ -189,7 +190,7 @@ impl Move {
                     Moved::NoSource
                 });
             };
-            if !self.write(&source, &mut context, connection).await? {
+            if !self.write(&source, &mut context, connection).await.map_err(failed)? {
                 return Ok(Moved::TargetTaken);
             }
             match self.remove_source(&source, connection).await {
@@ -380,7 +381,11 @@ pub(crate) fn msetnx(call: &Call<'_>) -> Decided {
         let written = async {
             node.for_each(reads, check).await?;
             check(node.request(claim).await)?;
-            node.all(others).await.into_iter().try_for_each(check)
+            node.all(others)
+                .await
+                .into_iter()
+                .try_for_each(check)
+                .map_err(failure::after_other_parts)
         };
         written.await.map_or_else(|reply| reply, |()| Reply::Integer(1))
     })))

@@ -6,6 +6,7 @@
 pub mod text;
 
 use moim_commands::Reply;
+use moim_commands::behaviour::Together;
 use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_protocol::api::ReplicaError::{NoAnswer, Unreachable};
@@ -128,6 +129,18 @@ pub fn done_in_part(cause: &Reply) -> Reply {
         "TIMEOUT the command may have been done for some of its keys; read them, or repeat it if that is safe. One \
          part failed with: {cause}"
     ))
+}
+
+/// The reply to a command whose other requests may have been done. It must not claim that nothing was changed.
+pub fn after_other_parts(reply: Reply) -> Reply {
+    if is_transient(&reply) { done_in_part(&reply) } else { reply }
+}
+
+/// Combines the replies to the requests of one command.
+pub(crate) fn combined(together: Together, replies: Vec<Reply>, is_write: bool) -> Reply {
+    let may_be_done = is_write && replies.iter().any(|it| !it.is_error() || is_in_doubt(it));
+    let reply = together.combine(replies);
+    if may_be_done { after_other_parts(reply) } else { reply }
 }
 
 /// The error for a script that declares keys of several slots.

@@ -56,8 +56,11 @@ pub(super) async fn run(
     let mut plan = Plan::transaction(connection, template, commands, watched).with_texts(texts);
     let has_flush = members.iter().copied().any(flushes);
     if has_flush {
-        // The flush makes room in a full namespace.
-        plan = plan.with_all_keys(list_keys(connection, template).await?).ignoring_limit();
+        match list_keys(connection, template).await? {
+            // The flush makes room in a full namespace.
+            Ok(keys) => plan = plan.with_all_keys(keys).ignoring_limit(),
+            Err(error) => return Some(Err(error)),
+        }
     }
     if plan.keys().len() > KEYS_MAX {
         return None;
@@ -159,7 +162,10 @@ async fn count_deliveries(connection: &Connection, members: &[&Item]) -> Option<
 }
 
 /// Lists the keys of a namespace, if one step can delete them all.
-async fn list_keys(connection: &Connection, template: &Request) -> Option<Vec<Bytes>> {
+async fn list_keys(
+    connection: &Connection,
+    template: &Request,
+) -> Option<Result<Vec<Bytes>, Reply>> {
     let namespace = template.namespace;
     let has_one_slot = |it: &Namespace| it.only_slot().is_some() && it.conflict == Conflict::Lww;
     let is_one_scope = connection.may_span(namespace)
@@ -169,6 +175,9 @@ async fn list_keys(connection: &Connection, template: &Request) -> Option<Vec<By
     }
     let bytes_max = usize::try_from(WRITTEN_BYTES_MAX / 4).ok()?;
     let walk = Walk::of(connection, template.clone()).ok()?.without_unused_groups();
-    let keys = walk.list(&KeyQuery { pattern: "*".into(), only: None }, bytes_max).await.ok()?;
-    (keys.len() <= connection.atomic_keys_max()).then_some(keys)
+    match walk.list(&KeyQuery { pattern: "*".into(), only: None }, bytes_max).await {
+        Ok(keys) => (keys.len() <= connection.atomic_keys_max()).then_some(Ok(keys)),
+        Err(error) if error.error_text() == reply_too_large(bytes_max).error_text() => None,
+        Err(error) => Some(Err(error)),
+    }
 }

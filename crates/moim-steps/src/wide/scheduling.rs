@@ -198,7 +198,7 @@ impl Wide {
             matches!(failed, Outcome::Failed(Failure::Timeout { .. } | Failure::Undecided { .. }));
         work.patience = work.patience.saturating_sub(1);
         work.failures = work.failures.saturating_add(u8::from(!is_timeout));
-        if work.failures < FAILURES_MAX {
+        if work.failures < FAILURES_MAX && !is_known_split(&failed, cx.state) {
             self.queue.failed.push(work);
         } else {
             self.reject_work(work, failed, cx);
@@ -321,6 +321,14 @@ impl Wide {
             .insert(op, Sent { work, coordinator, poll_mono_ms: state.now.mono_ms + POLL_MS });
         None
     }
+}
+
+/// Whether several owners have been away for so long that a retry would only delay the error.
+fn is_known_split(failed: &Outcome, state: &NodeState) -> bool {
+    let Outcome::Failed(Failure::Unavailable { missing, .. }) = failed else { return false };
+    let since_ms = state.now.mono_ms.saturating_sub(state.options.silence_ms.into());
+    let is_away = |node| !state.can_ask(node) && state.link_changed_mono_ms(node) < Some(since_ms);
+    missing.iter().filter(|it| is_away(it.0)).count() > 1
 }
 
 /// The failure of a regional step whose write level needs a region that is cut off. Its locks stay

@@ -62,8 +62,8 @@ struct Wishes {
     /// Spread the nodes over this many zones [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=32))]
     zones: Option<u16>,
-    /// Spread the nodes over this many data centres, each with up to three copies of every key. A request waits for a
-    /// majority of the copies in its own data centre [default: 1]
+    /// Spread the nodes over this many data centres, each with up to three copies of every key. The databases wait for a
+    /// majority of all copies, and the namespaces `sessions` and `cache` only for their own data centre [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=5))]
     dcs: Option<u16>,
     /// The simulated round-trip time between data centres [default: 0ms]
