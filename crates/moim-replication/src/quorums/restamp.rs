@@ -67,8 +67,9 @@ impl Quorums {
             && op.admitted.is_fenced
             && op.intent == Intent::Write
         {
-            let is_owner = op.admitted.owners.contains(&node);
-            let vote = if is_owner { Vote::Stored } else { Vote::Failed(ReplicaError::Forgotten) };
+            // A fallback counts only if its later version is concurrent.
+            let counts = op.admitted.owners.contains(&node) || op.came_first(node, held_ms, state);
+            let vote = if counts { Vote::Stored } else { Vote::Failed(ReplicaError::Forgotten) };
             return self.write_vote(id, node, vote, state);
         }
         // Only a background repair can accept that. A read must return a version that later reads
@@ -78,7 +79,7 @@ impl Quorums {
             Some(_) => op.intent == Intent::Read && state.has_bug(Mutation::ReadsContent),
         };
         let is_content = matches!(self.operations.get(id), Some(Operation::Write(op))
-            if is_content(op) || op.is_final_refresh() || op.came_first(node, held_ms, state));
+            if is_content(op) || op.is_final_refresh() || (op.is_independent() && op.came_first(node, held_ms, state)));
         self.write_vote(id, node, if is_content { Vote::Stored } else { Vote::Superseded }, state);
         if state.has_bug(Mutation::RestampAtOnce) && !is_content {
             self.begin_anew(id, state);
@@ -110,7 +111,17 @@ impl Quorums {
     /// Handles the timer of a superseded write. The write keeps waiting for the owners that may
     /// have served it to a read.
     pub fn on_restamp(&mut self, id: OpId, state: &mut NodeState) {
-        let is_reachable = |op: &WriteOp| op.votes.awaited().any(|owner| state.can_ask(owner));
+        // A write-back need not wait for an owner that has stopped hearing this node, because its read can start again.
+        let is_reachable = |op: &WriteOp| {
+            let may_answer = |owner| {
+                if op.intent == Intent::Read {
+                    state.is_linked(owner)
+                } else {
+                    state.can_ask(owner)
+                }
+            };
+            op.votes.awaited().any(may_answer)
+        };
         if !matches!(self.operations.get(id), Some(Operation::Write(op)) if is_reachable(op)) {
             self.begin_anew(id, state);
         }
@@ -287,8 +298,7 @@ impl WriteOp {
         let asked_after_ms = asked_ms - self.admitted.started_mono_ms;
         let has_leases = state.has_leases(self.admitted.target.namespace);
         let drift_ms = if has_leases { u64::from(held_ms) / LEASE_DRIFT_PART } else { 0 };
-        self.is_independent()
-            && u64::from(held_ms) + drift_ms + apart_ms <= asked_after_ms
+        u64::from(held_ms) + drift_ms + apart_ms <= asked_after_ms
             && !state.has_bug(Mutation::LaterUndated)
     }
 

@@ -163,7 +163,7 @@ impl Replica {
     fn may_have_forgotten(&self, new: &Version<()>, state: &NodeState) -> bool {
         let since_ms = self.recent.complete_since_mono_ms();
         let known_ms =
-            since_ms.map_or(state.uptime_ms(), |it| state.now.mono_ms.saturating_sub(it));
+            since_ms.map_or_else(|| state.uptime_ms(), |it| state.now.mono_ms.saturating_sub(it));
         let age_ms = state.now.wall_ms.saturating_sub(new.written.millis());
         // The coordinator's clock can be ahead. A write normally waits at most three timeouts for its last owner.
         known_ms <= age_ms + 3 * u64::from(state.options.request_timeout_ms)

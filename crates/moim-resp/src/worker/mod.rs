@@ -246,7 +246,7 @@ impl Worker {
             connection.server.ended(&connection, pending.command, names, took, &reply);
             flow.names.pop(pending.names_bytes);
             drop(flow);
-            if matches!(&reply, Reply::Error(text) if self.fails_over(crate::command::at(pending.command), text))
+            if matches!(&reply, Reply::Error(text) if self.fails_over(command::at(pending.command), text))
             {
                 break;
             }

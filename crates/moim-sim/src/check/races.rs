@@ -328,7 +328,7 @@ mod tests {
         let failed = Request { end: End::Unknown, ..at((0, 1), &[SetBoth(0, 1)], "") };
         let sees = |values| {
             let reads = [at((2, 3), &[GetAll], values), at((20, 21), &[GetAll], "v0 v0 nil")];
-            check(&[&[failed.clone()], &reads[..]].concat(), None).is_ok()
+            check(&[std::slice::from_ref(&failed), &reads[..]].concat(), None).is_ok()
         };
         assert!(sees("v0 v0 nil") && sees("nil nil nil") && !sees("v0 nil nil"));
     }

@@ -19,7 +19,7 @@ use moim_state::owners::majority;
 use super::kind::{Fenced, Phase, StepKind};
 use super::queues::Queues;
 use super::ranks::ranks_at_creation;
-use super::step::Step;
+use super::step::{Step, StepKey};
 use super::waiter::Waiter;
 
 /// An entry does not keep an outcome that would make it larger than this many bytes. A retry of that request gets a timeout.
@@ -30,6 +30,12 @@ const LONG_WORK_NS: u64 = 20_000_000;
 
 /// The peers allow such a step this many times its estimate.
 const BUSY_FACTOR: u64 = 10;
+
+/// The rank of the version that a step has read.
+fn rank_read(step_key: Option<&StepKey>) -> (Hlc, NodeId) {
+    let base = step_key.and_then(|it| it.held.as_ref()?.base());
+    base.map_or((Hlc::ZERO, NodeId(0)), |it| (it.written, it.dot.actor.node))
+}
 
 impl Step {
     /// Whether the next step of the group may begin while this one waits for further copies. It could replace the state
@@ -128,10 +134,7 @@ impl Queues {
             let target =
                 step_key.map_or_else(|| step.target_of(&edit.key, state), |it| it.target.clone());
             let creates = step_key.is_some_and(|it| ranks_at_creation(it, state));
-            let read = (edit.independent || creates).then(|| {
-                let base = step_key.and_then(|it| it.held.as_ref()?.base());
-                base.map_or((Hlc::ZERO, NodeId(0)), |it| (it.written, it.dot.actor.node))
-            });
+            let read = (edit.independent || creates).then(|| rank_read(step_key));
             let stored = Self::lww_object(step, (&target, step_key), edit, quorums, state);
             StepWrite { target, stored, frees_room, read }
         };

@@ -37,7 +37,7 @@ impl Wide {
         let quorums = cx.delivery.quorums_mut();
         match event {
             WideEvent::Ended(failed @ Outcome::Failed(_)) => {
-                quorums.finish(read.job.origin, failed, cx.state)
+                quorums.finish(read.job.origin, failed, cx.state);
             }
             WideEvent::Read(current)
                 if read.found.is_none()

@@ -139,13 +139,8 @@ pub fn create(
             reject_swap(database, policy, options, &start.header.swaps)?;
             let events = events.get(name).cloned();
             let (policy, level) = (policy.clone(), database.level());
-            manifest.namespaces.push(SavedNamespace {
-                policy,
-                events,
-                is_partial,
-                level,
-                segments,
-            });
+            let saved = SavedNamespace { policy, events, is_partial, level, segments };
+            manifest.namespaces.push(saved);
         }
         if let Some(shared) = &mut manifest.shared {
             shared.scripts = copier.copy(SCRIPTS, false)?;
