@@ -85,6 +85,7 @@ fn a_failed_step_does_not_take_effect_after_a_step_that_only_read() {
 #[test]
 fn a_step_that_failed_before_an_outage_erases_no_merged_increments() {
     let scenario: Scenario<7> = |act, [a, b, c, d, e, ..]| {
+        act.create_counter(a);
         let filter = act.lose(Kind::Accept, between(&[a], &[b, c, d, e]));
         act.send_commands(a, 0, &["mset n 0"]);
         act.wait(MOMENT_US);

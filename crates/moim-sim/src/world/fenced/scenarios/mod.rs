@@ -166,6 +166,12 @@ impl Act<'_> {
         self.send(node, Self::key(0, "n"), put)
     }
 
+    /// Creates the key `n`. An increment that creates it in a split would outrank all earlier writes.
+    fn create_counter(&mut self, node: usize) {
+        self.command(node, "mset n 0");
+        self.wait(NOTICE_US);
+    }
+
     fn restart(&mut self, node: usize) {
         self.world.crash_now(node, true);
         self.world.start(node);
@@ -438,6 +444,7 @@ fn a_request_does_not_run_on_both_sides_of_a_split() {
 #[test]
 fn a_plain_write_that_failed_on_an_isolated_node_erases_no_increments() {
     let scenario: Scenario = |act, [a, b, c, d, e]| {
+        act.create_counter(a);
         act.cut(&between(&[a], &[b, c, d, e]), Cut::Hold);
         let look = act.begin_reset(a);
         let has_failed = matches!(act.outcome(look), Some(Outcome::Failed(_)));
@@ -451,6 +458,7 @@ fn a_plain_write_that_failed_on_an_isolated_node_erases_no_increments() {
 #[test]
 fn a_plain_write_that_has_reached_one_owner_erases_no_later_increments() {
     let scenario: Scenario = |act, [a, b, c, d, _]| {
+        act.create_counter(a);
         act.cut(&between(&[d], &[a, b]), Cut::Lose);
         act.begin_reset(d);
         act.wait(MOMENT_US);

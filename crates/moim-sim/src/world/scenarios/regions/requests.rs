@@ -113,7 +113,7 @@ fn a_deletion_wins_over_a_concurrent_refresh_in_another_region() {
     for (create, refresh) in
         [("set k v", "expire k 999"), ("set k v", "getex k ex 999"), ("hset k a 1", "hset k b 2")]
     {
-        world.call(&clients[0], &[create]);
+        world.call(&clients[0], &[create, "expire k 99"]);
         wait(&mut world, SECOND_US);
         assert_eq!(world.call(&clients[0], &["del k"])[0].integer(), Some(1));
         assert_eq!(world.call(&clients[1], &[refresh, "exists k"])[1].integer(), Some(1));
