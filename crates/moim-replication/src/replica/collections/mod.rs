@@ -38,6 +38,8 @@ mod room;
 mod side_volume;
 mod stage;
 mod supply;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 

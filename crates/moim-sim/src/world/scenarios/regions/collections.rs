@@ -255,7 +255,7 @@ fn an_owner_with_a_gap_fetches_from_its_own_region() {
     assert!(bytes < 8_000 * 36 / 2, "{bytes} bytes");
 }
 
-/// Both regions add to pairs of large sets at once, at `ALL`. Returns the number of failed commands.
+/// Both regions add to pairs of large sets at once, at `ALL`. Returns the number of commands that fail or take half a second.
 fn failures_of_crossing_transactions(pairs: &[[&str; 2]], mutation: Option<Mutation>) -> usize {
     let mut world = planned(2, |plan| {
         plan.large_collection_bytes = Some(0);
@@ -278,9 +278,13 @@ fn failures_of_crossing_transactions(pairs: &[[&str; 2]], mutation: Option<Mutat
             world.send_commands(client, &["multi", &first, &second, "exec"]);
             wait(&mut world, round * 500);
         }
-        wait(&mut world, 2 * SECOND_US);
+        wait(&mut world, SECOND_US / 2);
         let replies = clients.iter().flat_map(|client| (0..4).map(|_| client.receive()));
         failures += replies.filter(|it| !matches!(it, Some(Received::Reply(it)) if !format!("{it:?}").contains("Error"))).count();
+        wait(&mut world, 2 * SECOND_US);
+        for client in &clients {
+            while client.receive().is_some() {}
+        }
     }
     failures
 }
