@@ -96,7 +96,11 @@ impl FencedGroup {
     fn holds(&mut self, read: HeldRead, cx: &mut Context<'_>) -> bool {
         if !self.will_settle_vote(cx) {
             cx.state.set_latches_overdue(self.id, true);
-            return false;
+            let rejects = self.rejects_unsettled_reads(cx.state);
+            if rejects {
+                refuse(read.asker, ReplicaError::NotReady, cx.state);
+            }
+            return rejects;
         }
         if cx.shared.held_reads >= cx.state.options.reads_waiting_max {
             refuse(read.asker, ReplicaError::Overloaded, cx.state);
@@ -140,8 +144,19 @@ impl FencedGroup {
     pub(super) fn watch_reads(&mut self, cx: &mut Context<'_>) {
         if !self.held_reads.is_empty() && !self.will_settle_vote(cx) {
             cx.state.set_latches_overdue(self.id, true);
-            self.answer_reads(cx);
+            if self.rejects_unsettled_reads(cx.state) {
+                self.refuse_reads(ReplicaError::NotReady, cx);
+            } else {
+                self.answer_reads(cx);
+            }
         }
+    }
+
+    /// While a disk is full, coordinators count unsettled replies. A strict namespace must then give no reply at all for a
+    /// key that an open vote writes.
+    fn rejects_unsettled_reads(&self, state: &NodeState) -> bool {
+        state.is_any_full()
+            && state.placement.policy(self.id.namespace).is_some_and(|policy| !policy.sloppy)
     }
 
     /// Passes the waiting reads to the replica.
@@ -155,9 +170,13 @@ impl FencedGroup {
     /// Makes the waiting reads start again, because the vote is dropped although the other owners may have stored it.
     /// They may have answered the same reads before they did.
     pub(super) fn restart_reads(&mut self, cx: &mut Context<'_>) {
+        self.refuse_reads(ReplicaError::ReadAgain, cx);
+    }
+
+    fn refuse_reads(&mut self, why: ReplicaError, cx: &mut Context<'_>) {
         cx.shared.held_reads -= self.held_reads.len();
         for read in std::mem::take(&mut self.held_reads) {
-            refuse(read.asker, ReplicaError::ReadAgain, cx.state);
+            refuse(read.asker, why, cx.state);
         }
     }
 }
