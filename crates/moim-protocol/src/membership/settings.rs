@@ -68,7 +68,7 @@ impl Settings {
             match (self.namespaces.by_name(name), other.namespaces.by_name(name)) {
                 (Some(ours), Some(theirs)) => {
                     let table = format!("cluster.namespaces.{name}");
-                    compare(&table, policy_values(ours), policy_values(theirs));
+                    compare(&table, configured_values(ours), configured_values(theirs));
                 }
                 (ours, theirs) => {
                     let presence = |policy: Option<&Namespace>| {
@@ -117,6 +117,18 @@ impl Settings {
         values.extend(policy_values(self.namespaces.usual()));
         values
     }
+}
+
+/// The values of a policy as its configuration may state them. A database without the setting `sloppy` is compared as a
+/// sloppy one.
+fn configured_values(policy: &Namespace) -> Vec<(&'static str, String)> {
+    let mut values = policy_values(policy);
+    for (name, value) in &mut values {
+        if *name == "sloppy" && policy.is_sloppy_database() {
+            value.push_str(" or not set");
+        }
+    }
+    values
 }
 
 pub(super) fn policy_values(policy: &Namespace) -> Vec<(&'static str, String)> {
