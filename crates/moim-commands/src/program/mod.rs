@@ -257,7 +257,8 @@ fn run_command(
     }
 }
 
-fn access_of(arguments: Arguments<'_>) -> Access {
+/// How a command uses its keys, judging by its name and options.
+pub fn access_of(arguments: Arguments<'_>) -> Access {
     match table::find(arguments) {
         Some(command) if !command.has(Flag::WRITE) => Access::Read,
         Some(command) if command.has(Flag::OVERWRITES) => Access::Overwrite,

@@ -176,12 +176,10 @@ impl Node {
         is_use: bool,
         now: Now,
     ) -> Found {
-        self.state.stats.reads += 1;
         self.state.routes.add(Route::Plain, 1);
-        self.state.heat.count(target);
+        self.state.count_command(target, true);
         self.count_read(target, copy, is_use, now);
         let found = self.state.store.found(copy.stored.as_ref(), now.wall_ms);
-        self.state.limits.meter(target.namespace).traffic.requests += 1;
         if is_use {
             self.state.limits.note_use(target, !found.versions.is_empty(), 1);
         }

@@ -219,9 +219,9 @@ pub struct StalenessView {
 /// Counters since the node started, and current gauges. The names follow the metrics (`moim_…`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeStats {
-    /// Reads coordinated by this node.
+    /// Reading commands of this node's clients.
     pub reads: u64,
-    /// Writes coordinated by this node, including deletes and updates.
+    /// Writing commands of this node's clients, including deletes and updates.
     pub writes: u64,
     /// Reads and writes served by this node's replica, for any coordinator.
     pub replica_requests: u64,

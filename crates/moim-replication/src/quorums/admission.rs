@@ -227,13 +227,11 @@ pub(crate) fn seen_by(
     }
 }
 
-/// Counts a client's request, and rejects it if it adds data to a full namespace. Programs are checked when they run.
+/// Rejects a client's request if it adds data to a full namespace. Programs are checked when they run.
 ///
 /// Replicas do not check the limit. A write that only some of them reject would fail and still leave a version behind.
 #[inline]
 pub fn check_limit(request: &Request, state: &mut NodeState) -> Result<(), Failure> {
-    state.limits.meter(request.namespace).traffic.requests +=
-        request.action.programs().len().max(1) as u64;
     let adds_data = match &request.action {
         Action::Put { .. } | Action::Update(_) => true,
         Action::Consistent(it) => {

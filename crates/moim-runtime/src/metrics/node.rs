@@ -31,8 +31,8 @@ fn thousandths(name: &'static str, help: &'static str, value: u64) -> Metric {
 
 node_metrics! {
     // Requests.
-    reads => counter("moim_reads_total", "Reads that this node coordinated.");
-    writes => counter("moim_writes_total", "Writes that this node coordinated, including deletes and updates.");
+    reads => counter("moim_reads_total", "Reads from this node's clients. Each command of a pipeline or transaction counts.");
+    writes => counter("moim_writes_total", "Writes from this node's clients, including deletes and updates.");
     replica_requests => counter("moim_replica_requests_total", "Reads and writes that this node served as a replica, for any coordinator.");
     operations => gauge("moim_operations", "Requests in progress.");
     busy_per_mille => thousandths("moim_thread_busy_ratio", "The recent share of time in which the node's thread ran or waited for a CPU.");

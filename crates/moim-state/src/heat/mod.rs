@@ -7,6 +7,8 @@
 
 mod space_saving;
 
+use moim_core::NamespaceId;
+use moim_core::ring::Partition;
 use moim_core::sort::CompactSort as _;
 use moim_protocol::status::heat::{HeatReport, KEYS_MAX, PARTITIONS_MAX, Usage};
 use moim_protocol::target::Target;
@@ -83,18 +85,18 @@ impl Heat {
     }
 
     /// Counts one client request for a key.
-    pub fn count(&mut self, target: &Target) {
+    pub fn count(&mut self, namespace: NamespaceId, key: &[u8], partition: Partition) {
         self.requests += ONE;
-        let partition = usize::from(target.partition.get());
-        if partition >= self.partitions.len() {
-            self.partitions.resize(partition + 1, 0);
+        let at = usize::from(partition.get());
+        if at >= self.partitions.len() {
+            self.partitions.resize(at + 1, 0);
         }
-        self.partitions[partition] += ONE;
+        self.partitions[at] += ONE;
         if self.left > 0 {
             self.left -= 1;
             return;
         }
-        self.keys.add(target, u64::from(self.gap.max(1)) * ONE);
+        self.keys.add(namespace, key, partition, u64::from(self.gap.max(1)) * ONE);
         self.looked = self.looked.wrapping_add(GOLDEN);
         let varied = u32::try_from(self.looked >> (u64::BITS - GAP_BITS)).unwrap_or(0);
         (self.left, self.gap) = (varied, varied + 1);
@@ -130,9 +132,11 @@ impl Heat {
 
 #[cfg(test)]
 mod tests {
-    use moim_core::NamespaceId;
-
     use super::*;
+
+    fn count(heat: &mut Heat, target: &Target) {
+        heat.count(target.namespace, target.key(), target.partition);
+    }
 
     fn target(name: &str) -> Target {
         let number = u16::try_from(name.len()).unwrap();
@@ -146,7 +150,7 @@ mod tests {
         for number in 0..1_000 {
             heat.advance(at * 1_000 + number, 0);
             let cold = target(&format!("cold {at} {number}"));
-            heat.count(if number % 2 == 0 { hot } else { &cold });
+            count(heat, if number % 2 == 0 { hot } else { &cold });
         }
     }
 
@@ -172,12 +176,23 @@ mod tests {
     fn periodic_requests_cannot_hide_a_key() {
         for rhythm in 2..=40 {
             let (mut heat, keys) = (Heat::default(), [target("a"), target("b")]);
-            (0..20_000).for_each(|at| heat.count(&keys[usize::from(at % rhythm == 0)]));
+            (0..20_000).for_each(|at| count(&mut heat, &keys[usize::from(at % rhythm == 0)]));
             let report = heat.report(0);
             let b = report.keys.iter().find(|key| key.key == "b").map_or(0, |key| key.rate);
             let wanted = report.rate / rhythm;
             assert!(b.abs_diff(wanted) <= report.rate / 20, "one in {rhythm}: {b}, not {wanted}");
         }
+    }
+
+    #[test]
+    fn busier_keys_do_not_hide_the_hottest_key_of_another_namespace() {
+        let (mut heat, quiet) = (Heat::default(), target("quiet"));
+        for _ in 0..500 {
+            (0..120).for_each(|at| count(&mut heat, &target(&format!("busy {}", at % 60))));
+            heat.count(NamespaceId(7), quiet.key(), quiet.partition);
+        }
+        let keys = heat.report(0).keys;
+        assert_eq!((keys.len(), &*keys[KEYS_MAX - 1].key), (KEYS_MAX, b"quiet".as_slice()));
     }
 
     #[test]

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::ring::Partition;
 use moim_core::sort::CompactSort as _;
-use moim_protocol::status::heat::{HotKey, KEY_BYTES_MAX, KEYS_MAX};
-use moim_protocol::target::Target;
+use moim_protocol::status::heat::{HotKey, KEY_BYTES_MAX, KEYS_MAX, keep_hottest};
 
 /// The number of keys that are tracked.
 const COUNTERS: usize = 128;
@@ -41,8 +40,14 @@ pub(super) struct SpaceSaving {
 }
 
 impl SpaceSaving {
-    pub(super) fn add(&mut self, target: &Target, weight: u64) {
-        let fingerprint = moim_protocol::status::heat::fingerprint(target.namespace, target.key());
+    pub(super) fn add(
+        &mut self,
+        namespace: NamespaceId,
+        key: &[u8],
+        partition: Partition,
+        weight: u64,
+    ) {
+        let fingerprint = moim_protocol::status::heat::fingerprint(namespace, key);
         // Most keys are not tracked, and `contains` compares several at once.
         if self.fingerprints.contains(&fingerprint)
             && let Some(at) = self.fingerprints.iter().position(|&known| known == fingerprint)
@@ -50,14 +55,8 @@ impl SpaceSaving {
             self.counts[at] += weight;
             return;
         }
-        let key = target.key();
-        let mut counter = Counter {
-            namespace: target.namespace,
-            partition: target.partition,
-            key: Vec::new(),
-            key_bytes: key.len(),
-            error: 0,
-        };
+        let mut counter =
+            Counter { namespace, partition, key: Vec::new(), key_bytes: key.len(), error: 0 };
         let kept = &key[..key.len().min(KEY_BYTES_MAX)];
         if self.counts.len() == COUNTERS {
             let at = self.lowest();
@@ -105,7 +104,7 @@ impl SpaceSaving {
         self.counts.iter_mut().chain(self.counters.iter_mut().map(|counter| &mut counter.error))
     }
 
-    /// Returns the hottest keys, hottest first.
+    /// Returns the hottest keys of each namespace, hottest first.
     pub(super) fn hottest(&self, keys_max: usize, rate: impl Fn(u64) -> u64) -> Vec<HotKey> {
         let all = self.fingerprints.iter().zip(&self.counts).zip(&self.counters);
         let hot = all.map(|((&fingerprint, &count), counter)| HotKey {
@@ -118,7 +117,7 @@ impl SpaceSaving {
         });
         let mut hot: Vec<_> = hot.filter(|key| key.rate > 0).collect();
         hot.compact_sort_by_key(|key| (std::cmp::Reverse(key.rate), key.fingerprint));
-        hot.truncate(keys_max);
+        keep_hottest(&mut hot, keys_max, |key| key.namespace);
         hot
     }
 }
@@ -140,7 +139,7 @@ mod tests {
             // Draw from a skewed distribution, in which low keys are much more frequent.
             let key = (drawn >> 40) % (1 << (1 + (drawn >> 33) % 14));
             let key = key.to_string().into_bytes();
-            sketch.add(&Target::new(NamespaceId(0), &key, partition), 1);
+            sketch.add(NamespaceId(0), &key, partition, 1);
             *exact.entry(key).or_default() += 1;
         }
         let least = total / COUNTERS as u64;
@@ -160,7 +159,7 @@ mod tests {
         let mut sketch = SpaceSaving::default();
         for end in ["a", "b"] {
             let key = format!("{}{end}", "x".repeat(KEY_BYTES_MAX));
-            sketch.add(&Target::new(NamespaceId(0), key.as_bytes(), partition), 1);
+            sketch.add(NamespaceId(0), key.as_bytes(), partition, 1);
         }
         let hot = sketch.hottest(9, |count| count);
         assert_eq!((hot.len(), hot[0].key.len()), (2, KEY_BYTES_MAX));

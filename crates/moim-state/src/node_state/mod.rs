@@ -22,6 +22,7 @@
 //! | `late` | finding stalled peers, and moving leaders away from them |
 //! | `slow_disk` | timing the disk, and moving leaders away from a slow one |
 //! | `limits` | the counters of each namespace, and whether it is full |
+//! | `traffic` | counting the commands of this node's clients |
 //! | `locks` | the queries and messages of wide steps that several parts use |
 //! | `read_latches` | whether a request must wait for a step, and the copies that steps compare |
 //! | `outbox` | the messages that this node publishes, and their order |
@@ -75,6 +76,7 @@ mod task;
 mod time;
 mod timer;
 mod timestamps;
+mod traffic;
 pub mod voting;
 pub mod wake_ups;
 

@@ -72,9 +72,8 @@ impl Delivery {
     pub(super) fn route(&mut self, job: Job, mut request: Request, state: &mut NodeState) {
         let Job { origin, admitted } = job;
         let route = if origin.is_of_client() && request.action.is_of_key() {
-            state.heat.count(&admitted.target);
             let route = route_for_client(&mut request, &admitted, state);
-            count_later_keys(&request, state);
+            state.count_request(&request, &admitted.target);
             if let Err(failure) = check_limit(&request, state) {
                 return self.quorums.finish(origin, Outcome::Failed(failure), state);
             }
@@ -106,12 +105,10 @@ impl Delivery {
             return self.serve(job, request.action, state);
         }
         if request.action.is_read() {
-            state.stats.reads += 1;
             if !request.action.is_serialised() {
                 return self.serve(job, request.action, state);
             }
         } else {
-            state.stats.writes += 1;
             self.quorums.begin_reads_before(&job.admitted.target, state);
         }
         if route == Route::Group {
@@ -263,16 +260,6 @@ fn without_peers(admitted: &AdmittedRequest, state: &NodeState) -> Outcome {
     let others = admitted.owners.iter().copied().filter(|&owner| owner != state.own());
     let missing = others.map(|owner| (owner, state.why_not(owner)));
     unavailable(Intent::Read, admitted.w, (admitted.needs_w(), 0), missing)
-}
-
-/// Counts the keys of a pipeline's later programs towards the hot keys.
-#[inline]
-fn count_later_keys(request: &Request, state: &mut NodeState) {
-    for pair in request.action.programs().windows(2).filter(|it| it[0].keys[0] != it[1].keys[0]) {
-        if let Some(target) = state.placement.locate(request.namespace, &pair[1].keys[0]) {
-            state.heat.count(&target);
-        }
-    }
 }
 
 /// Chooses the route of a forwarded or internal request, which never takes a wide step.

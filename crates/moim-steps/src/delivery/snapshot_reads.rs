@@ -237,13 +237,10 @@ impl SnapshotOp {
             return None;
         }
         for (target, value) in self.targets.iter().zip(&self.values) {
-            state.heat.count(target);
+            state.count_command(target, true);
             state.limits.note_use(target, value.is_some(), 1);
         }
-        let count = self.values.len() as u64;
-        state.stats.reads += count;
-        state.routes.add(Route::Plain, count);
-        state.limits.meter(self.request.namespace).traffic.requests += count;
+        state.routes.add(Route::Plain, self.values.len() as u64);
         Some(Outcome::Strings(std::mem::take(&mut self.values)))
     }
 }

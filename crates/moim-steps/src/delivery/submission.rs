@@ -194,7 +194,6 @@ impl Delivery {
     /// Starts a request in a consistent namespace.
     pub(super) fn submit(&mut self, job: Job, request: Request, state: &mut NodeState) {
         let is_read = request.action.is_read();
-        *(if is_read { &mut state.stats.reads } else { &mut state.stats.writes }) += 1;
         let is_patient = request.is_patient(&state.options);
         let is_local = is_read && request.action.is_of_key() && request.action.watch().is_none();
         let route = self.fresh_after.filter(|_| is_local).map_or(Route::Direct, Route::Local);
