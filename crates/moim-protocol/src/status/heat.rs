@@ -40,8 +40,11 @@ pub fn fingerprint(namespace: NamespaceId, key: &[u8]) -> u64 {
 /// Shortens a list of keys that begins with the hottest. The namespaces take turns, so that a busy one cannot hide the
 /// keys of the others.
 pub fn keep_hottest<T>(keys: &mut Vec<T>, keys_max: usize, namespace: impl Fn(&T) -> NamespaceId) {
-    let rank = |at: usize| keys[..at].iter().filter(|it| namespace(it) == namespace(&keys[at]));
-    let ranks: Vec<_> = (0..keys.len()).map(|at| (rank(at).count(), at)).collect();
+    let rank = |at: usize| {
+        let own = namespace(&keys[at]);
+        (keys[..at].iter().filter(|it| namespace(it) == own).count(), at)
+    };
+    let ranks: Vec<_> = (0..keys.len()).map(rank).collect();
     let mut is_kept =
         ranks.iter().map(|own| ranks.iter().filter(|it| *it < own).count() < keys_max);
     keys.retain(|_| is_kept.next() == Some(true));

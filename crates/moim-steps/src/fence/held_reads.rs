@@ -145,7 +145,7 @@ impl FencedGroup {
         if !self.held_reads.is_empty() && !self.will_settle_vote(cx) {
             cx.state.set_latches_overdue(self.id, true);
             if self.rejects_unsettled_reads(cx.state) {
-                self.refuse_reads(ReplicaError::NotReady, cx);
+                self.refuse_reads(&ReplicaError::NotReady, cx);
             } else {
                 self.answer_reads(cx);
             }
@@ -170,13 +170,13 @@ impl FencedGroup {
     /// Makes the waiting reads start again, because the vote is dropped although the other owners may have stored it.
     /// They may have answered the same reads before they did.
     pub(super) fn restart_reads(&mut self, cx: &mut Context<'_>) {
-        self.refuse_reads(ReplicaError::ReadAgain, cx);
+        self.refuse_reads(&ReplicaError::ReadAgain, cx);
     }
 
-    fn refuse_reads(&mut self, why: ReplicaError, cx: &mut Context<'_>) {
+    fn refuse_reads(&mut self, why: &ReplicaError, cx: &mut Context<'_>) {
         cx.shared.held_reads -= self.held_reads.len();
         for read in std::mem::take(&mut self.held_reads) {
-            refuse(read.asker, why, cx.state);
+            refuse(read.asker, why.clone(), cx.state);
         }
     }
 }
