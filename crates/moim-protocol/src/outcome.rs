@@ -77,6 +77,13 @@ impl Outcome {
         let error = self.reply().and_then(|it| it.error_text());
         error.and_then(StepLimit::of).is_some()
     }
+
+    /// Whether the program was rejected for the size of its reply. The client's node may send it again with a higher limit.
+    #[inline]
+    pub fn exceeds_reply_limit(&self) -> bool {
+        let error = self.reply().and_then(|it| it.error_text());
+        error.is_some_and(moim_commands::program::is_reply_too_large)
+    }
 }
 
 /// A page of counts.

@@ -67,7 +67,7 @@ impl Connection {
         // A program may have met a limit only because of the other keys of its run.
         let repeats_last =
             last_outcome.exceeds_step() && lane.1.is_none() && last.role == Role::Ordered;
-        let needs_more = last_outcome.needs_more();
+        let needs_more = last_outcome.needs_more() || last_outcome.exceeds_reply_limit();
         let pauses =
             !needs_more && !last_outcome.exceeds_step() && self.is_cut_for_waiters(&batch, ran);
         if repeats_last {

@@ -40,6 +40,19 @@ pub trait Client {
     /// Whether the connection is ending. A blocking command then starts no further attempt.
     fn is_closing(&self) -> bool;
 
+    /// Whether the client has closed its side of the connection.
+    fn has_left(&self) -> bool {
+        self.is_closing()
+    }
+
+    /// The bytes that a reply may take now, if this many commands share the room.
+    fn reply_room_bytes(&self, _commands: usize) -> usize {
+        usize::MAX
+    }
+
+    /// Called while a command waits for more of that room.
+    fn reclaim_reply_room(&self) {}
+
     /// Looks up a queued command.
     fn find(&self, arguments: Arguments<'_>) -> Result<&'static Command, Reply> {
         table::find(arguments).ok_or_else(unsupported)

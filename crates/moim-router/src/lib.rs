@@ -21,6 +21,7 @@
 //! | `runs`, `batch` | ordered commands of several slots; sending several commands in one request |
 //! | `local_reads`, `joint_reads` | reads that the node answers at once; pipelined reads that share one request |
 //! | `program`, [`script`], [`transaction`] | programs, and the commands that make them |
+//! | `reply_room` | the memory for the reply of a write |
 //! | [`blocking`] | commands that wait for keys |
 //! | [`keyspace`] | commands about all keys |
 //! | [`consistent`] | the rules and commands of consistent namespaces |
@@ -52,6 +53,7 @@ mod node;
 mod order;
 mod oversized;
 mod program;
+mod reply_room;
 pub mod route;
 mod router;
 mod runs;
@@ -71,5 +73,6 @@ pub use host::{Callback, Host, LocalFuture};
 pub use node::{BATCH_BYTES, DISK_PAUSE_PERCENT, LocalNode, PAUSE_POLL_INTERVAL};
 pub use order::Role;
 pub use program::{Plan, code_of};
+pub use reply_room::no_room;
 pub use router::{PipelineOrder, Router, Settings};
 pub use session::{Session, Transaction};

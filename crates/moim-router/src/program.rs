@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_commands::program::{
     Answers, Code, DatabaseQuestion, Need, ProgramResult, ScriptCall, StepLimit, Unfinished,
-    is_cross_slot,
+    is_cross_slot, reply_too_large,
 };
 use moim_commands::{
     EncodedReply, Extent, KeyOrder, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal,
@@ -25,7 +25,10 @@ use moim_protocol::{Outcome, Request};
 use crate::answer::Shape;
 use crate::divided::across;
 use crate::keyspace::Walk;
-use crate::{Connection, Job, LocalFuture, LocalNode, Role, Router, consistent, oversized, script};
+use crate::{
+    Connection, Job, LocalFuture, LocalNode, Role, Router, consistent, oversized, reply_room,
+    script,
+};
 
 /// The most times that a program is sent again with more data.
 const ROUNDS_MAX: usize = 100;
@@ -83,6 +86,8 @@ pub struct Plan {
     deferred: Vec<Bytes>,
     /// Whether it runs in several steps if it is too large for one.
     is_divisible: bool,
+    /// Set if its reply may take only a part of the room for replies.
+    reply_part: Option<reply_room::Part>,
 }
 
 impl Plan {
@@ -119,7 +124,9 @@ impl Plan {
             program.code.may_span = program.spans_slots();
         }
         let template = Request { key: Bytes::new(), action: Action::Get, ..*template };
-        Self { template, program, texts: Vec::new(), deferred: Vec::new(), is_divisible: false }
+        let reply_part = reply_room::share(connection, &mut program);
+        let (texts, deferred) = (Vec::new(), Vec::new());
+        Self { template, program, texts, deferred, is_divisible: false, reply_part }
     }
 
     /// Adds the texts of its scripts. They are sent only if the owner asks for them.
@@ -170,7 +177,15 @@ impl Plan {
 
     /// Whether the outcome of its first attempt must go to [`Self::resume`].
     pub(crate) fn continues_after(&self, outcome: &Outcome) -> bool {
-        outcome.needs_more() || (self.is_divisible && outcome.exceeds_step())
+        outcome.needs_more()
+            || (self.is_divisible && outcome.exceeds_step())
+            || self.exceeds_reply_limit(outcome)
+    }
+
+    fn exceeds_reply_limit(&self, outcome: &Outcome) -> bool {
+        outcome.exceeds_reply_limit()
+            && outcome.reply().and_then(EncodedReply::error_text)
+                == reply_too_large(self.program.code.reply_bytes_max).error_text()
     }
 
     /// The keys that the program names.
@@ -184,6 +199,7 @@ impl Plan {
         let is_sort =
             |it: &OwnedArguments| it.borrow().is(0, "sort") || it.borrow().is(0, "sort_ro");
         if self.is_divisible
+            || self.reply_part.is_some()
             || self.program.has_script()
             || self.program.code.commands.iter().any(is_sort)
         {
@@ -214,6 +230,7 @@ impl Plan {
         if let Err(error) = self.spell_out(&connection.router) {
             return error;
         }
+        self.program.code.reply_bytes_max = connection.router.settings.output_bytes_max;
         for _ in 0..ROUNDS_MAX {
             let outcome = across::run(connection, &self.template, &self.program, writes).await;
             match self.supply(connection, &outcome).await {
@@ -231,6 +248,7 @@ impl Plan {
         if !self.is_divisible || oversized::limit_of(&reply).is_none() {
             return reply;
         }
+        self.program.code.reply_bytes_max = connection.router.settings.output_bytes_max;
         oversized::run(connection, &self.template, self.program, reply).await
     }
 
@@ -239,6 +257,15 @@ impl Plan {
         for _ in 0..ROUNDS_MAX {
             match self.supply(connection, &outcome).await {
                 Ok(true) => outcome = self.attempt(connection).await,
+                Ok(false) if self.lacks_reply_room(connection, &outcome) => {
+                    match reply_room::wait(connection, self.program.code.reply_bytes_max).await {
+                        Ok((bytes_max, _turn)) => {
+                            self.program.code.reply_bytes_max = bytes_max;
+                            outcome = self.attempt(connection).await;
+                        }
+                        Err(error) => return error,
+                    }
+                }
                 Ok(false) if self.clears_keys(&outcome) => {
                     return self.run_across(connection, across::Writes::Deletions).await;
                 }
@@ -247,6 +274,11 @@ impl Plan {
             }
         }
         too_many_rounds()
+    }
+
+    fn lacks_reply_room(&self, connection: &Connection, outcome: &Outcome) -> bool {
+        self.exceeds_reply_limit(outcome)
+            && self.program.code.reply_bytes_max < connection.router.settings.output_bytes_max
     }
 
     async fn reply(&self, mut outcome: Outcome, connection: &Connection) -> Reply {

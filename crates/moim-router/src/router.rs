@@ -57,8 +57,9 @@ pub struct Router {
     pub largest_value_bytes: Cell<usize>,
     pub(crate) settings: Settings,
     pub(crate) generations: RefCell<Table>,
-    /// Held by the one command that may collect a large reply key by key.
+    /// Held by the one command that may collect a large reply key by key, or take the whole room for replies.
     pub(crate) large_reply: FairLock,
+    pub(crate) reply_parts: crate::reply_room::Part,
     /// Held while a program runs on a connection, and during the pause that may follow.
     pub(crate) local_work: FairLock,
     /// The time that such programs have run since the last pause, in nanoseconds.
@@ -78,6 +79,7 @@ impl Router {
             settings,
             generations: RefCell::default(),
             large_reply: FairLock::default(),
+            reply_parts: Rc::default(),
             local_work: FairLock::default(),
             local_work_ns: Cell::default(),
             page_budget: PageBudget::default(),

@@ -279,10 +279,10 @@ pub(crate) fn next_program<'a>(
     programs: &'a [Program],
     results: &[Outcome],
 ) -> Option<&'a Program> {
-    // A program that returned a `Need` or exceeded its step is sent again, and later programs must not overtake it.
-    programs
-        .get(results.len())
-        .filter(|_| !results.last().is_some_and(|it| it.needs_more() || it.exceeds_step()))
+    // A program that returned a `Need` or exceeded a limit is sent again, and later programs must not overtake it.
+    let is_sent_again =
+        |it: &Outcome| it.needs_more() || it.exceeds_step() || it.exceeds_reply_limit();
+    programs.get(results.len()).filter(|_| !results.last().is_some_and(is_sent_again))
 }
 
 /// The bytes that an outcome adds to the replies of a step or batch.

@@ -342,9 +342,16 @@ impl<'a> ScriptCall<'a> {
     }
 }
 
+const REPLY_TOO_LARGE: &str = "ERR the reply would exceed the output limit of";
+
 /// The error for a reply that exceeds the output limit.
 pub fn reply_too_large(limit_bytes: usize) -> Reply {
-    Reply::error(format!("ERR the reply would exceed the output limit of {limit_bytes} bytes"))
+    Reply::error(format!("{REPLY_TOO_LARGE} {limit_bytes} bytes"))
+}
+
+/// Whether an error text is that of [`reply_too_large`].
+pub fn is_reply_too_large(error: &[u8]) -> bool {
+    error.starts_with(REPLY_TOO_LARGE.as_bytes())
 }
 
 const CROSS_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";

@@ -482,14 +482,14 @@ impl Execution<'_> {
         plan.with_texts(texts)
     }
 
-    /// Stores a command's reply. Above the output limit, commands still run, but errors replace their replies.
+    /// Stores a command's reply. Above the output limit, errors replace the replies of reads.
     fn answer(&mut self, at: usize, mut reply: Reply) {
         let (connection, item) = (self.connection, &mut self.items[at]);
         if let Some((split, first)) = item.split.take() {
             reply = split.combine(first, reply, connection.session.borrow().protocol);
         }
         let bytes_max = connection.router.settings.output_bytes_max;
-        if self.reply_bytes + reply.weight() > bytes_max {
+        if self.reply_bytes + reply.weight() > bytes_max && item.row.has(Flag::READONLY) {
             reply = reply_too_large(bytes_max);
         }
         self.reply_bytes += reply.weight();
