@@ -34,6 +34,9 @@ pub(crate) const NOTICE_US: u64 = 1_500_000;
 /// `docs/runbooks/wrong-clock.md` says: "A replica rejects timestamps that are too far ahead of its
 /// time"
 const NOTICE_FAR_OFF_US: u64 = 12_000_000;
+/// The simulated network can deliver the announcement of a full disk after its withdrawal, which TCP cannot. That
+/// announcement expires up to this much later than [`NOTICE_US`].
+const OVERTAKEN_US: u64 = 1_000_000;
 
 /// Runs of a thousand that end with pub/sub, among those without a forced recovery.
 const PUBSUB_RUNS: u32 = 200;
@@ -488,6 +491,9 @@ impl Stage {
         }
         let far_off = self.world.plan.nemesis.has_any(&[Fault::ClockFarOff]);
         self.world.run_until(if far_off { NOTICE_FAR_OFF_US } else { NOTICE_US }, |_| false);
+        if self.world.plan.nemesis.has_any(&[Fault::FullDisk]) {
+            self.world.run_until(OVERTAKEN_US, |_| false);
+        }
         ready.then_some(())
     }
 
