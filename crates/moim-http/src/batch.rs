@@ -58,8 +58,10 @@ pub(super) async fn answer(
         room: Cell::new(VALUES_BYTES_MAX),
         share: Arc::clone(&share),
     });
+    let is_read = batch.operations.iter().all(|it| matches!(it.op, Verb::Get));
     let results = run_all(&run, batch.operations).await?;
-    Ok(share.keep_for(reply::json_in(room, StatusCode::OK, &BatchResults { results })).await)
+    let reply = reply::json_in(room, StatusCode::OK, &BatchResults { results });
+    Ok(share.keep_for(reply, is_read).await)
 }
 
 async fn take(site: &Site, body: &mut Incoming, share: &Share) -> Result<Bytes, Refusal> {

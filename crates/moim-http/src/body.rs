@@ -16,7 +16,7 @@ use hyper::http::request::Parts;
 use hyper::{Version, header};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::memory::{SMALL_BYTES, Share};
+use super::memory::{SMALL_BYTES, STALLED, Share};
 use super::problem::{Kind, Refusal};
 
 /// The most bytes of a rejected body that are read and discarded. It exceeds the largest value, so
@@ -94,9 +94,17 @@ async fn collect(
     let declared = body.size_hint().lower();
     let mut counted = 0;
     let mut deadline = Instant::now() + patience;
-    while let Some(frame) =
-        timeout_at(deadline, body.frame()).await.map_err(|_late| slow(patience))?
-    {
+    loop {
+        let frame = match timeout_at(deadline.min(Instant::now() + STALLED), body.frame()).await {
+            Ok(Some(frame)) => frame,
+            Ok(None) => break,
+            Err(_) if Instant::now() >= deadline => return Err(slow(patience)),
+            Err(_) if share.is_some_and(Share::is_wanted) => {
+                let why = "the body stopped arriving while other requests needed its memory";
+                return Err(BodyRefused::Other(Kind::SlowBody.because(why)));
+            }
+            Err(_) => continue,
+        };
         let frame = frame.map_err(|error| {
             BodyRefused::Other(
                 Kind::BadRequest.because(format!("failed to read the body: {error}")),

@@ -28,6 +28,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::dispatch;
+use super::memory::Reclaimable;
 use super::neighbours;
 use super::overview;
 use super::patience::Patient;
@@ -135,7 +136,7 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
     let Ok(from) = stream.socket().peer_addr() else { return };
     let plain = (!stream.is_encrypted()).then(|| Plain::new(from));
     let stream = SharedStream::new(stream);
-    let is_answering = Cell::new(false);
+    let (is_answering, is_reclaimable) = (Cell::new(false), Cell::new(false));
     let service = service_fn(|mut request: Request<Incoming>| {
         if request.headers().contains_key(DEADLINE_HEADER)
             && let Ok(presence) = Presence::of(&stream.get())
@@ -149,6 +150,7 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
                 None => dispatch::answer(site, from.ip(), request).await,
             };
             is_answering.set(false);
+            is_reclaimable.set(reply.extensions().get::<Reclaimable>().is_some());
             stream.get().note_reply(Instant::now());
             // A load balancer chooses another server only for a new connection.
             if settings.disconnects_when_cut_off
@@ -161,7 +163,8 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
             Ok::<_, Infallible>(reply)
         }
     });
-    let io = TokioIo::new(Patient::new(stream.clone(), settings.send_patience));
+    let is_wanted = || is_reclaimable.get() && site.memory.is_wanted();
+    let io = TokioIo::new(Patient::new(stream.clone(), settings.send_patience, &is_wanted));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(settings.head_patience)

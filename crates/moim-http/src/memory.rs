@@ -1,6 +1,7 @@
 //! Limits the memory of the large values in all requests and responses.
 //!
 //! A request that finds no room waits. If all of them waited, none would finish, so one request at a time may exceed the limit.
+//! While a request waits, the clients that hold memory and have stalled are disconnected.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,12 +21,21 @@ pub(super) const SMALL_BYTES: u64 = 64 << 10;
 /// The interval at which a waiting request looks for room.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// How long a client that holds memory may stall while other requests wait for it.
+pub(super) const STALLED: Duration = Duration::from_secs(1);
+
+/// Marks a large response that the server may abandon, because its request has changed nothing.
+#[derive(Clone, Copy)]
+pub(super) struct Reclaimable;
+
 /// The memory that all requests share. Only the node's thread uses it, but a response's body must be `Send`.
 pub(super) struct Budget {
     bytes_max: u64,
     patience: Duration,
     bytes: AtomicU64,
     is_exceeded: AtomicBool,
+    /// Each waiting request holds a reference.
+    waiters: Arc<()>,
 }
 
 /// One request's part of the budget. Dropping it frees that part.
@@ -39,7 +49,13 @@ pub(super) struct Share {
 impl Budget {
     /// Creates a budget for which a request waits no longer than `patience`.
     pub(super) fn new(bytes_max: u64, patience: Duration) -> Arc<Self> {
-        Arc::new(Self { bytes_max, patience, bytes: 0.into(), is_exceeded: false.into() })
+        let (bytes, is_exceeded, waiters) = Default::default();
+        Arc::new(Self { bytes_max, patience, bytes, is_exceeded, waiters })
+    }
+
+    /// Whether a request waits for memory.
+    pub(super) fn is_wanted(&self) -> bool {
+        Arc::strong_count(&self.waiters) > 1
     }
 
     pub(super) fn share(self: &Arc<Self>) -> Arc<Share> {
@@ -78,6 +94,7 @@ impl Share {
 
     /// Adds bytes as soon as there is room for them.
     pub(super) async fn grow(&self, bytes: u64) -> Result<(), Refusal> {
+        let _waiter = Arc::clone(&self.budget.waiters);
         while !self.try_grow(bytes) {
             if Instant::now() >= self.deadline {
                 let mut problem = Kind::Overloaded.because(format!(
@@ -92,8 +109,24 @@ impl Share {
         Ok(())
     }
 
+    /// Whether other requests wait for the memory of this one.
+    pub(super) fn is_wanted(&self) -> bool {
+        self.is_large() && self.budget.is_wanted()
+    }
+
+    fn is_large(&self) -> bool {
+        self.bytes.load(Relaxed) > SMALL_BYTES || self.may_exceed.load(Relaxed)
+    }
+
     /// Keeps the share until this response has been sent.
-    pub(super) async fn keep_for(self: Arc<Self>, mut reply: HttpReply) -> HttpReply {
+    pub(super) async fn keep_for(
+        self: Arc<Self>,
+        mut reply: HttpReply,
+        is_read: bool,
+    ) -> HttpReply {
+        if is_read && self.is_large() {
+            reply.extensions_mut().insert(Reclaimable);
+        }
         if let Either::Left(body) = reply.body_mut() {
             let Ok(whole) = http_body_util::BodyExt::collect(&mut *body).await;
             *body = Full::new(Bytes::from_owner(Counted { bytes: whole.to_bytes(), _share: self }));

@@ -4,25 +4,32 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use moim_runtime::net::SharedStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::memory::STALLED;
 
 /// A stream whose writes fail when nothing could be written for a while.
-#[derive(Debug)]
-pub(super) struct Patient {
+pub(super) struct Patient<'a> {
     stream: SharedStream,
     patience: Duration,
-    /// Runs while a write waits.
-    waiting: Option<Pin<Box<Sleep>>>,
+    /// Whether other requests wait for the memory of the response.
+    is_wanted: &'a dyn Fn() -> bool,
+    /// The start of a wait for the client, and the timer of its next check.
+    waiting: Option<(Instant, Pin<Box<Sleep>>)>,
 }
 
-impl Patient {
-    pub(super) fn new(stream: SharedStream, patience: Duration) -> Self {
-        Self { stream, patience, waiting: None }
+impl<'a> Patient<'a> {
+    pub(super) fn new(
+        stream: SharedStream,
+        patience: Duration,
+        is_wanted: &'a dyn Fn() -> bool,
+    ) -> Self {
+        Self { stream, patience, is_wanted, waiting: None }
     }
 
     /// Passes `progress` on, or fails if it has been pending for too long.
@@ -35,16 +42,29 @@ impl Patient {
             self.waiting = None;
             return progress;
         }
-        let patience = self.patience;
-        let waiting = self.waiting.get_or_insert_with(|| Box::pin(sleep(patience)));
-        match waiting.as_mut().poll(cx) {
-            Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            Poll::Pending => Poll::Pending,
+        let interval = self.patience.min(STALLED);
+        let (since, timer) =
+            self.waiting.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(interval))));
+        loop {
+            ready!(timer.as_mut().poll(cx));
+            if (self.is_wanted)() {
+                let address = self.stream.get().socket().peer_addr().ok();
+                tracing::warn!(
+                    ?address,
+                    "disconnected an HTTP client that had stopped reading, because other clients need its memory"
+                );
+                break;
+            }
+            if since.elapsed() >= self.patience {
+                break;
+            }
+            timer.as_mut().reset(Instant::now() + interval / 4);
         }
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
-impl AsyncRead for Patient {
+impl AsyncRead for Patient<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -54,7 +74,7 @@ impl AsyncRead for Patient {
     }
 }
 
-impl AsyncWrite for Patient {
+impl AsyncWrite for Patient<'_> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

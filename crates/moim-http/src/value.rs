@@ -102,7 +102,7 @@ async fn get(site: &Site, caller: &Caller, request: &Parts, place: &NamespacedKe
     if let Some(context) = &found.context {
         reply::set(&mut reply, CONTEXT, place.context_text(context));
     }
-    Ok(share.keep_for(reply).await)
+    Ok(share.keep_for(reply, true).await)
 }
 
 fn absent(place: &NamespacedKey, found: &Found) -> Refusal {

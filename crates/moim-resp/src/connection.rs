@@ -12,18 +12,17 @@ use std::time::Instant;
 use moim_core::NamespaceId;
 use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_router::Routing;
+use moim_runtime::net::interruptions::postpone;
 
+use super::buffers::{FREE_BYTES, Shortage};
 use super::encode::{Protocol, Reply};
 use super::flow::{CommandNumber, Flow, Load};
 use super::pubsub::Mailbox;
 use super::redirect::Redirects;
-use super::redis_server::{RedisServer, SHARE_BYTES};
+use super::redis_server::RedisServer;
 use super::session::Session;
 use super::settings::Port;
 use super::tracking::Tracker;
-
-/// A reply of this many bytes is counted with the buffers as soon as it arrives. Smaller ones are counted at the next poll.
-const LARGE_REPLY_BYTES: usize = 4 << 10;
 
 /// Whether and how a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +77,14 @@ pub(crate) struct Connection {
     /// wake-up is enough.
     awake: Cell<bool>,
     charged: Cell<usize>,
-    /// Whether its buffers have exceeded their limit.
-    overfull: Cell<bool>,
+    /// The part of those bytes that counts towards the memory for commands.
+    pub(crate) command_bytes: Cell<usize>,
+    /// The time from which its client counts as stalled, while the server waits for that client.
+    pub(crate) stalls_at: Cell<Option<Instant>>,
+    /// Whether other connections need its memory.
+    pub(crate) is_reclaimed: Cell<bool>,
+    /// Whether its input has ended.
+    pub(crate) has_input_ended: Cell<bool>,
 }
 
 /// A connection's details for `CLIENT LIST`.
@@ -142,7 +147,10 @@ impl Connection {
             waker: RefCell::default(),
             awake: Cell::new(false),
             charged: Cell::default(),
-            overfull: Cell::default(),
+            command_bytes: Cell::default(),
+            stalls_at: Cell::default(),
+            is_reclaimed: Cell::default(),
+            has_input_ended: Cell::default(),
         });
         connection.expect_replies();
         connection
@@ -257,7 +265,8 @@ impl Connection {
     /// Stores the reply of a finished command, and wakes the task if that reply is next.
     pub(crate) fn fill(&self, number: CommandNumber, reply: Reply) {
         let weight = reply.weight();
-        let reply = if weight < LARGE_REPLY_BYTES { reply } else { self.keep_large(reply, weight) };
+        let reply =
+            if weight <= FREE_BYTES { reply } else { self.keep_large(number, reply, weight) };
         let mut flow = self.flow.borrow_mut();
         let before = flow.cost();
         let is_next = flow.fill(number, reply);
@@ -269,25 +278,21 @@ impl Connection {
         }
     }
 
-    /// Counts a large reply with the buffers, or replaces it with an error if there is no memory for it.
-    ///
-    /// The size of a reply is unknown until it arrives, so all buffers together may exceed their budget by the size of the
-    /// largest reply that is allowed. Commands with large replies wait until that excess has been sent.
-    fn keep_large(&self, reply: Reply, weight: usize) -> Reply {
-        if let Reply::Bulk(value) = &reply {
-            self.server.throttle.note_value(value.len());
-        }
-        let held = self.flow.borrow().held_bytes() + self.seen.output.get();
-        if held + weight <= 2 * SHARE_BYTES || self.closing.get() == Closing::Now {
+    /// Counts a large reply with the buffers at once. If it has no room and its command has changed nothing, an error takes its place.
+    fn keep_large(&self, number: CommandNumber, reply: Reply, weight: usize) -> Reply {
+        self.server.throttle.note_value(if let Reply::Bulk(value) = &reply {
+            value.len()
+        } else {
+            0
+        });
+        if self.closing.get() == Closing::Now {
             return reply;
         }
-        let settings = &self.server.settings;
-        let limit = settings.buffers_bytes_max.saturating_add(settings.output_bytes_max);
-        if self.server.buffers_bytes() + weight as u64 > limit as u64 {
-            return Reply::error(format!(
-                "TOOLARGE the command was executed, but its reply of {weight} bytes was dropped because unsent replies \
-                 would exceed {limit} bytes; request fewer large values at once, or raise node.memory_bytes"
-            ));
+        if !self.server.has_room_for_reply(weight)
+            && self.flow.borrow_mut().drop_read(number, weight)
+        {
+            self.server.reclaim(Shortage::Replies, Instant::now());
+            return moim_router::no_room();
         }
         self.charge(self.charged.get() + weight);
         // The task counts its buffers exactly when it is polled.
@@ -295,22 +300,11 @@ impl Connection {
         reply
     }
 
-    /// Closes a connection that exceeds its buffer limit. It first sends an error, and closes at
-    /// once if that has not helped.
-    pub(crate) fn overfull(&self) {
-        if self.closing.get() == Closing::Now {
-            return;
-        }
-        if self.overfull.replace(true) {
-            return self.close(Closing::Now);
-        }
-        self.server.count(|stats| stats.connections_overfull += 1);
-        self.wake();
-    }
-
-    /// Whether the connection must close because its buffers exceeded their limit.
-    pub(crate) fn is_overfull(&self) -> bool {
-        self.overfull.get()
+    /// Whether its client has stalled, and it holds memory that other connections may need.
+    pub(crate) fn is_stalled_holder(&self, now: Instant) -> bool {
+        self.stalls_at.get().is_some_and(|at| at <= now && postpone(at, now) <= now)
+            && (self.charged.get() > self.server.allowance_bytes() - FREE_BYTES
+                || self.server.buffers.receiver.get() == Some(self.id))
     }
 
     /// Returns the bytes that this connection may use for commands and replies that wait for its
@@ -318,28 +312,24 @@ impl Connection {
     /// has its own limit. The other half is for work that has already begun, and for commands that
     /// must arrive whole.
     pub(crate) fn room_bytes(&self) -> usize {
-        let held = self.server.buffers_bytes() - self.charged.get() as u64;
-        let held = usize::try_from(held).unwrap_or(usize::MAX);
+        let held = self.server.buffers_bytes() - self.charged.get();
         let settings = &self.server.settings;
         let room = (settings.buffers_bytes_max / 2).saturating_sub(held) / 2;
         room.min(settings.output_bytes_max)
     }
 
-    /// The size of this connection's buffers beyond its share.
+    /// The counted size of this connection's buffers.
     pub(crate) fn charged_bytes(&self) -> usize {
         self.charged.get()
     }
 
-    /// Records the size of this connection's buffers beyond its share. Returns whether all buffers
-    /// together still fit.
-    pub(crate) fn charge(&self, bytes: usize) -> bool {
+    /// Records the counted size of this connection's buffers.
+    pub(crate) fn charge(&self, bytes: usize) {
         let before = self.charged.replace(bytes);
-        if before == bytes {
-            return true;
+        if before != bytes {
+            self.server.count(|stats| {
+                stats.buffers_bytes = stats.buffers_bytes + bytes as u64 - before as u64;
+            });
         }
-        self.server.count(|stats| {
-            stats.buffers_bytes = stats.buffers_bytes + bytes as u64 - before as u64;
-        });
-        bytes <= before || !self.server.is_over_budget()
     }
 }

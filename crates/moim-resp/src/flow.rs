@@ -21,6 +21,8 @@ pub(crate) struct Load {
     pub(crate) keys: usize,
     /// The bytes that are set aside for its reply.
     pub(crate) reply_bytes: usize,
+    /// Whether it changes nothing, so that an error may replace its reply.
+    pub(crate) is_pure: bool,
 }
 
 /// A command whose reply has not been sent.
@@ -40,6 +42,8 @@ pub(crate) struct PendingReply {
     pub(crate) frame: Frame,
     /// Its reply, once there is one.
     pub(crate) reply: Option<Reply>,
+    /// The size of the reply that an error has replaced for lack of memory, or 0.
+    pub(crate) dropped_bytes: usize,
     load: Load,
 }
 
@@ -134,6 +138,7 @@ impl Flow {
             queued: None,
             frame: Frame::default(),
             reply: None,
+            dropped_bytes: 0,
             load,
         });
         self.unanswered += 1;
@@ -152,7 +157,9 @@ impl Flow {
     /// Stops counting the load of the last command, and returns its cost.
     pub(crate) fn release_last(&mut self) -> usize {
         let last = self.replies.back_mut().filter(|pending| pending.reply.is_none());
-        let load = last.map(|pending| std::mem::take(&mut pending.load)).unwrap_or_default();
+        let Some(last) = last else { return 0 };
+        let rest = Load { is_pure: last.load.is_pure, ..Load::default() };
+        let load = std::mem::replace(&mut last.load, rest);
         self.cost -= load.cost;
         self.expected_bytes -= load.reply_bytes;
         load.cost
@@ -199,6 +206,13 @@ impl Flow {
         }
     }
 
+    /// Notes that a reply of this size has no room. Returns false if its command may have changed something.
+    pub(crate) fn drop_read(&mut self, number: CommandNumber, bytes: usize) -> bool {
+        let Some(pending) = self.pending(number).filter(|it| it.load.is_pure) else { return false };
+        pending.dropped_bytes = bytes;
+        true
+    }
+
     /// Stores the reply of a finished command. Returns whether it is the next reply to send.
     pub(crate) fn fill(&mut self, number: CommandNumber, reply: Reply) -> bool {
         let Some(pending) = self.pending(number) else { return false };
@@ -206,12 +220,13 @@ impl Flow {
         let (weight, is_error) = (reply.weight(), reply.is_error());
         pending.reply = Some(reply);
         let (command, load) = (pending.command, pending.load);
+        let wanted_bytes = weight.max(pending.dropped_bytes);
         self.unanswered -= 1;
         self.held_bytes += weight;
         self.cost -= load.cost;
         self.expected_bytes -= load.reply_bytes;
         if load.keys > 0 {
-            self.reply_sizes.note(command, load.keys, weight);
+            self.reply_sizes.note(command, load.keys, wanted_bytes);
         }
         if load.keys > 1 && !is_error {
             self.shared_reply_sizes.note(command, load.keys, weight);

@@ -20,6 +20,7 @@
 //! | `referrals`, `remote_clients` | recognising the connections of Sentinel clients; sending those of other data centres back |
 //! | `flow`, `retry_codes` | the order of replies; the codes that make clients retry |
 //! | `window`, `throttle`, `reply_sizes` | limits on the work in progress, for one connection and for all |
+//! | `buffers` | the memory of all connections, and the disconnection of stalled clients |
 //! | `client_ids` | the ids of connections, which are unique in the cluster |
 //! | `session` | the connection's options, which `RESET` clears |
 //! | `pubsub` | passing messages to subscribers |
@@ -35,6 +36,7 @@
 //! | `stats`, `rate`, `command_log`, `logged_names` | counters, their rates, and the logs of slow or large commands |
 //! | `settings` | limits and policies |
 
+mod buffers;
 mod client_ids;
 mod command;
 mod command_log;
@@ -79,4 +81,4 @@ use moim_commands::{arguments, glob, number};
 pub use redis_server::RedisServer;
 pub use service::RedisService;
 pub use settings::{Port, RespSettings};
-pub use stats::{CommandStats, Denials, LATENCY_BOUNDS_MICROS, RespStats};
+pub use stats::{CommandStats, Denials, LATENCY_BOUNDS_MICROS, RespStats, StalledClient};

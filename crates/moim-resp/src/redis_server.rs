@@ -18,6 +18,7 @@ use moim_runtime::shards::Shard;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
+use super::buffers::Buffers;
 use super::client_ids::ClientIds;
 use super::command::{self, CommandFeed, Configuration, Sentinel};
 use super::command_log::CommandLogs;
@@ -38,16 +39,6 @@ use super::throttle::Throttle;
 use super::topology::{SlotTable, Topology};
 use super::tracking::Tracking;
 use super::{memcached, worker};
-
-/// The maximum number of pooled buffers. Active connections borrow them, and idle connections hold none.
-const POOL_BUFFERS_MAX: usize = 64;
-
-/// Bytes that a connection's buffers may take without being counted.
-pub(crate) const SHARE_BYTES: usize = 64 << 10;
-
-/// The shortest interval between searches for clients that do not read. There may be thousands of
-/// clients.
-const RECLAIM_EVERY: Duration = Duration::from_millis(100);
 
 /// Redis's text for this error.
 pub(super) const FULL: &str = "ERR max number of clients reached";
@@ -88,6 +79,7 @@ pub struct RedisServer {
     /// Used only if the node is not part of a server.
     own_audit: Audit,
     pub(crate) throttle: Throttle,
+    pub(crate) buffers: Buffers,
     pub(crate) pubsub: PubSub,
     pub(crate) tracking: Tracking,
     pub(crate) keyspace_lines: KeyspaceLines,
@@ -112,7 +104,6 @@ pub struct RedisServer {
     client_ids: ClientIds,
     stopping: Cell<Stopping>,
     stats: RefCell<RespStats>,
-    pool: RefCell<Vec<Vec<u8>>>,
     pub(crate) rates: Rates,
     pub(crate) logs: CommandLogs,
     pub(crate) command_feed: CommandFeed,
@@ -120,8 +111,6 @@ pub struct RedisServer {
     pub(crate) peer_calls: PeerCalls,
     pub(crate) sentinel: Sentinel,
     pub(crate) remote_clients: RemoteClients,
-    /// The time of the last attempt to reclaim buffers, and whether it succeeded.
-    reclaimed: Cell<Option<(Instant, bool)>>,
 }
 
 impl RedisServer {
@@ -149,6 +138,7 @@ impl RedisServer {
             occupied_partitions: command::OccupiedPartitions::default(),
             configuration: RefCell::new(Configuration::new(&settings)),
             throttle: Throttle::new(settings.in_progress_bytes_max),
+            buffers: Buffers::default(),
             has_logged_watch: Cell::default(),
             settings,
             functions: RefCell::default(),
@@ -162,7 +152,6 @@ impl RedisServer {
             client_ids: ClientIds::default(),
             stopping: Cell::new(Stopping::No),
             stats: RefCell::new(RespStats { commands, ..RespStats::default() }),
-            pool: RefCell::default(),
             rates: Rates {
                 calls: Rate::new(),
                 input_bytes: Rate::new(),
@@ -174,7 +163,6 @@ impl RedisServer {
             peer_calls: PeerCalls::default(),
             sentinel: Sentinel::default(),
             remote_clients: RemoteClients::default(),
-            reclaimed: Cell::default(),
         });
         let listener = Rc::downgrade(&server);
         server.node.channel_listener().set(move |events| {
@@ -226,7 +214,7 @@ impl RedisServer {
         let is_memcached = |connection: &&Rc<Connection>| connection.port == Port::Memcached;
         stats.memcached.connections =
             self.connections.borrow().values().filter(is_memcached).count() as u64;
-        stats.buffers_bytes = self.buffers_bytes();
+        stats.buffers_bytes = self.buffers_bytes() as u64;
         stats.tracking = stats.tracking.with_gauges(&self.tracking);
         stats.blocked = self.router.waits.blocked() as u64;
         self.node.subscriptions(|subscriptions| {
@@ -321,12 +309,6 @@ impl RedisServer {
         self.connections.borrow().get(&id).cloned()
     }
 
-    /// The memory that counts against the budget for clients: buffers beyond each connection's share, pub/sub, waits and tracking.
-    pub(crate) fn buffers_bytes(&self) -> u64 {
-        self.counted().buffers_bytes
-            + (self.pubsub.bytes() + self.router.waits.bytes() + self.tracking.bytes()) as u64
-    }
-
     /// The log of refusals and administrative actions.
     pub(crate) fn audit(&self) -> &Audit {
         self.shard.get().map_or(&self.own_audit, Shard::audit)
@@ -373,11 +355,6 @@ impl RedisServer {
         *stats = RespStats { buffers_bytes, commands, ..RespStats::default() };
     }
 
-    /// Whether the buffers of all connections hold more than their budget.
-    pub(crate) fn is_over_budget(&self) -> bool {
-        self.buffers_bytes() > self.settings.buffers_bytes_max as u64
-    }
-
     /// How full the queue of the node's disk is, in percent.
     pub(crate) fn disk_backlog_percent(&self) -> u64 {
         self.node.disk_backlog_percent(self.settings.long_timeout_ms)
@@ -393,48 +370,6 @@ impl RedisServer {
                 failure::slot_remedy(namespace, &self.node)
             );
         }
-    }
-
-    /// An empty buffer.
-    pub(crate) fn lend(&self) -> Vec<u8> {
-        let kept = self.pool.borrow_mut().pop();
-        kept.unwrap_or_else(|| Vec::with_capacity(SHARE_BYTES))
-    }
-
-    /// Returns a buffer to the pool. The buffer is dropped if it has grown or the pool is full.
-    pub(crate) fn give_back(&self, mut buffer: Vec<u8>) {
-        let mut pool = self.pool.borrow_mut();
-        if buffer.capacity() == SHARE_BYTES && pool.len() < POOL_BUFFERS_MAX {
-            buffer.clear();
-            pool.push(buffer);
-        }
-    }
-
-    /// Frees memory when all buffers together are full. Of the connections whose clients have not
-    /// read for too long, it closes the largest. Returns whether one was closed now or a moment
-    /// ago.
-    pub(crate) fn reclaim(&self) -> bool {
-        let now = Instant::now();
-        if let Some((last, found)) = self.reclaimed.get()
-            && now.duration_since(last) < RECLAIM_EVERY
-        {
-            return found;
-        }
-        let patience = Duration::from_millis(self.settings.unread_timeout_ms);
-        let is_unread = |connection: &Connection| {
-            let seen = &connection.seen;
-            seen.output.get() > 0
-                && now >= interruptions::postpone(seen.unread_since.get() + patience, now)
-        };
-        let connections = self.connections.borrow();
-        let unread = connections.values().filter(|connection| is_unread(connection));
-        let largest = unread.max_by_key(|connection| connection.charged_bytes()).cloned();
-        drop(connections);
-        let largest = largest.filter(|connection| connection.charged_bytes() > 0);
-        self.reclaimed.set(Some((now, largest.is_some())));
-        let Some(largest) = largest else { return false };
-        largest.overfull();
-        true
     }
 
     /// Admits a connection, or returns the reason for rejecting it. Returns `None` if the client has disconnected.

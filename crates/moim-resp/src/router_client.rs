@@ -19,6 +19,7 @@ use moim_router::blocking::Blocked;
 use moim_router::keyspace::Walk;
 use moim_router::{Client, CommandNumber, Fill, LocalFuture, Route, Routing};
 
+use super::buffers::Shortage;
 use super::command::{
     Call, Command, access, cluster, flush, function, replacement, script_needs, table,
 };
@@ -40,6 +41,18 @@ impl Client for Connection {
 
     fn is_closing(&self) -> bool {
         self.closing() != Closing::Open
+    }
+
+    fn has_left(&self) -> bool {
+        self.has_input_ended.get() || self.is_closing()
+    }
+
+    fn reply_room_bytes(&self, commands: usize) -> usize {
+        self.server.reply_room_bytes(commands)
+    }
+
+    fn reclaim_reply_room(&self) {
+        self.server.reclaim(Shortage::Replies, Instant::now());
     }
 
     fn find(&self, arguments: Arguments<'_>) -> Result<&'static Command, Reply> {

@@ -51,8 +51,7 @@ pub struct RespSettings {
     /// The largest reply, in bytes, and the most that a connection holds for a client that does not read. Default 64 MiB.
     pub output_bytes_max: usize,
     /// The limit on the buffers of all connections, including their `MULTI` and `WATCH` state. One connection may hold
-    /// as much as it leaves free. At the limit, large commands and commands with large replies wait, and clients that
-    /// do not read are disconnected. Default 1 GiB.
+    /// as much as it leaves free. See `buffers`. Default 1 GiB.
     pub buffers_bytes_max: usize,
     /// Commands of one connection that run at once; the next ones wait in its buffer. Default 1,000.
     pub pipeline_max: usize,
@@ -79,8 +78,10 @@ pub struct RespSettings {
     /// The timeout for the next byte of an incomplete command, in milliseconds. Default 60,000.
     pub unfinished_timeout_ms: u64,
     /// How long a client may leave its replies unread, in milliseconds. It applies while the client sends more than its
-    /// buffers hold, or while other clients need the memory. Default 10,000.
+    /// buffers hold, and to the replies of writes while other clients need the memory. Default 10,000.
     pub unread_timeout_ms: u64,
+    /// How long any other client may stall while other clients need its memory, in milliseconds. Default 1,000.
+    pub stalled_timeout_ms: u64,
     /// When writes are synced, in Redis's word for it. Default `always`.
     pub appendfsync: &'static str,
     /// How long the answer to a wrong password is held back, in milliseconds. Default 100.
@@ -148,6 +149,7 @@ impl Default for RespSettings {
             login_timeout_ms: 10_000,
             unfinished_timeout_ms: 60_000,
             unread_timeout_ms: 10_000,
+            stalled_timeout_ms: 1_000,
             login_delay_ms: 100,
             memcached_namespace: "0".to_owned(),
             memcached_user: String::new(),

@@ -33,6 +33,8 @@ pub struct RespStats {
     pub connections_refused: u64,
     /// Connections closed because they left their replies unread, or because all buffers together were full.
     pub connections_overfull: u64,
+    /// The latest of those connections.
+    pub last_stalled: Option<StalledClient>,
     /// Connections closed because they were silent too long.
     pub connections_timed_out: u64,
     /// How often a connection had to wait for the node's budget, its disk or its memory.
@@ -47,7 +49,7 @@ pub struct RespStats {
     pub input_bytes: u64,
     /// Bytes written.
     pub output_bytes: u64,
-    /// The bytes that buffers currently hold beyond each connection's own share.
+    /// The bytes that buffers currently hold.
     pub buffers_bytes: u64,
     /// Redirections after the slot table changed (`-MOVED`).
     pub moved: u64,
@@ -241,7 +243,7 @@ impl RespStats {
             counter("moim_redis_sent_bytes_total", "Bytes sent to clients.", self.output_bytes),
             gauge(
                 "moim_redis_buffers_bytes",
-                "Bytes in client buffers and subscriptions, not counting the fixed allowance of each connection.",
+                "Bytes in client buffers and subscriptions, not counting the first 4 KiB of each connection.",
                 self.buffers_bytes,
             ),
             counter(
@@ -357,4 +359,17 @@ mod tests {
             assert!(text.contains(line), "{line} is not in {text}");
         }
     }
+}
+
+/// A client that was disconnected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StalledClient {
+    /// Name.
+    pub name: String,
+    /// Address.
+    pub address: std::net::SocketAddr,
+    /// Bytes.
+    pub held_bytes: u64,
+    /// When.
+    pub closed: std::time::Instant,
 }

@@ -41,16 +41,6 @@ pub(crate) struct Throttle {
     largest_value: Cell<usize>,
     commands: Cell<u32>,
     pub(crate) reply_sizes: SharedReplySizes,
-    /// Bytes that connections hold for commands, beyond their shares. Replies are not included.
-    pub(crate) command_bytes: Cell<usize>,
-    /// The one connection that may go on receiving a large command while the memory for commands is used up.
-    pub(crate) receiver: RefCell<Weak<Connection>>,
-    /// Whether that connection waits for the node, and not for its client.
-    pub(crate) is_receiver_held: Cell<bool>,
-    /// When a waiting connection first found that one silent for too long.
-    pub(crate) receiver_overdue: Cell<Option<Instant>>,
-    /// The id of the one connection whose transaction is too large for the shared buffers, and does not count towards them.
-    pub(crate) large_transaction: Cell<Option<u64>>,
 }
 
 impl Throttle {
@@ -64,11 +54,6 @@ impl Throttle {
             largest_value: Cell::default(),
             commands: Cell::default(),
             reply_sizes: SharedReplySizes::default(),
-            command_bytes: Cell::default(),
-            receiver: RefCell::default(),
-            is_receiver_held: Cell::default(),
-            receiver_overdue: Cell::default(),
-            large_transaction: Cell::default(),
         }
     }
 

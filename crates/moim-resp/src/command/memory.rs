@@ -20,7 +20,7 @@ struct MemoryNow {
 
 impl MemoryNow {
     fn of(server: &RedisServer) -> Self {
-        let clients = server.buffers_bytes();
+        let clients = server.buffers_bytes() as u64;
         let (used, budget_bytes) = if let Some(ledger) = server.memory.get() {
             (ledger.used(clients), ledger.budget.total_bytes)
         } else {

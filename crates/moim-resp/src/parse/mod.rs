@@ -45,7 +45,7 @@ const STRANGER_BULK_BYTES_MAX: usize = 16_384;
 const BULK_BYTES_MAX: usize = 512 << 20;
 
 /// The list of argument positions is shrunk to this capacity after each command.
-const PLACES_KEPT: usize = 1_024;
+const PLACES_KEPT: usize = 256;
 
 /// The result of parsing the input so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,9 +142,14 @@ impl Parser {
         self.at == input.len()
     }
 
-    /// Returns the memory that the argument positions use.
+    /// The least length of an incomplete command, judging by the length of the argument that is arriving.
+    pub(crate) fn declared_bytes(&self) -> usize {
+        self.bulk.filter(|_| self.spoiled.is_none()).map_or(0, |length| self.at + length)
+    }
+
+    /// Returns the memory that the argument positions of a long command use.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.places.capacity() * size_of::<ArgumentSpan>()
+        self.places.capacity().saturating_sub(PLACES_KEPT) * size_of::<ArgumentSpan>()
     }
 
     /// Returns the arguments of a complete command, or `None` for an empty command, which must be

@@ -16,6 +16,7 @@ mod pubsub;
 mod races;
 mod scripts;
 mod staged;
+mod stalled;
 mod streams;
 mod time;
 mod topology;

@@ -20,17 +20,19 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::spawn_local;
 
 use super::harness::{Client, Ports, encode, lone_boot, on_loop};
+use crate::buffers::Shortage;
 use crate::{RedisServer, RespSettings};
 
-const MIB: usize = 1 << 20;
+pub(super) const MIB: usize = 1 << 20;
 
 /// The limits of a node with 64 MiB of memory, and timeouts that a busy machine does not reach.
-fn small() -> (RespSettings, Options) {
+pub(super) fn small() -> (RespSettings, Options) {
     let settings = RespSettings {
         buffers_bytes_max: 4 * MIB,
         in_progress_bytes_max: MIB / 2,
         long_timeout_ms: 60_000,
         unread_timeout_ms: 60_000,
+        stalled_timeout_ms: 60_000,
         ..RespSettings::default()
     };
     let options =
@@ -39,7 +41,7 @@ fn small() -> (RespSettings, Options) {
 }
 
 /// Runs a test against a real node whose disk can be slowed down.
-fn with<F: Future<Output = ()>>(
+pub(super) fn with<F: Future<Output = ()>>(
     (settings, options): (RespSettings, Options),
     test: impl FnOnce(Ports, Arc<InjectedLatency>) -> F,
 ) {
@@ -59,7 +61,7 @@ fn with<F: Future<Output = ()>>(
     });
 }
 
-async fn until(is_so: impl Fn() -> bool) {
+pub(super) async fn until(is_so: impl Fn() -> bool) {
     let started = Instant::now();
     while !is_so() {
         assert!(started.elapsed() < Duration::from_mins(1), "the condition was never met");
@@ -68,23 +70,23 @@ async fn until(is_so: impl Fn() -> bool) {
 }
 
 /// Encodes a command whose last argument is a value of this size. `encode` is too slow for large values.
-fn with_value(words: &str, bytes: usize) -> Vec<u8> {
+pub(super) fn with_value(words: &str, bytes: usize) -> Vec<u8> {
     let mut command = encode(&format!("{words} x"));
     command.truncate(command.len() - b"$1\r\nx\r\n".len());
     [command, bulk(bytes)].concat()
 }
 
-fn bulk(bytes: usize) -> Vec<u8> {
+pub(super) fn bulk(bytes: usize) -> Vec<u8> {
     [format!("${bytes}\r\n").as_bytes(), &vec![b'x'; bytes], b"\r\n"].concat()
 }
 
-fn sets(prefix: &str, count: usize, bytes: usize) -> Vec<u8> {
+pub(super) fn sets(prefix: &str, count: usize, bytes: usize) -> Vec<u8> {
     let set = |number| with_value(&format!("SET {prefix}{number}"), bytes);
     (0..count).map(set).collect::<Vec<_>>().concat()
 }
 
 /// Writes all requests before it reads, and expects exactly these bytes in return.
-async fn exchange(client: &mut Client, requests: &[u8], expected: &[u8]) {
+pub(super) async fn exchange(client: &mut Client, requests: &[u8], expected: &[u8]) {
     let mut replies = vec![0; expected.len()];
     let talk = async {
         client.stream.write_all(requests).await.unwrap();
@@ -98,7 +100,7 @@ async fn exchange(client: &mut Client, requests: &[u8], expected: &[u8]) {
     }
 }
 
-fn oks(count: usize) -> Vec<u8> {
+pub(super) fn oks(count: usize) -> Vec<u8> {
     b"+OK\r\n".repeat(count)
 }
 
@@ -310,29 +312,6 @@ fn one_reply_may_be_larger_than_all_buffers() {
 }
 
 #[test]
-fn replies_that_find_no_memory_become_errors_and_the_connection_stays() {
-    let settings = RespSettings { buffers_bytes_max: MIB, output_bytes_max: 4 * MIB, ..small().0 };
-    // No key may be cached. A lone node would answer each GET before it starts the next one.
-    with((settings, Options { cache_bytes: 100_000, ..small().1 }), |ports, _| async move {
-        let mut client = Client::connect(ports.plain).await;
-        exchange(&mut client, &sets("a", 1, 500_000), &oks(1)).await;
-        // Nothing warns the connection of the large values that follow.
-        for round in 0..5 {
-            let gets: Vec<u8> =
-                (0..100).flat_map(|at| encode(&format!("GET b{round}:{at}"))).collect();
-            exchange(&mut client, &gets, &b"$-1\r\n".repeat(100)).await;
-        }
-        let replies = client.ask(&["GET a0"; 16]).await;
-        let (dropped, values): (Vec<_>, Vec<_>) = replies
-            .iter()
-            .partition(|reply| reply.starts_with("-TOOLARGE the command was executed"));
-        assert!(!dropped.is_empty() && !values.is_empty(), "{} dropped", dropped.len());
-        assert!(values.iter().all(|value| value.len() == 500_002));
-        assert_eq!(client.ask(&["PING"]).await, ["+PONG"]);
-    });
-}
-
-#[test]
 fn a_client_that_leaves_an_oversized_reply_unread_is_closed() {
     with(
         (RespSettings { unread_timeout_ms: 200, ..small().0 }, small().1),
@@ -350,7 +329,7 @@ fn a_client_that_leaves_an_oversized_reply_unread_is_closed() {
 
 #[test]
 fn a_large_command_that_waits_for_the_node_is_not_closed_as_unfinished() {
-    let settings = RespSettings { unread_timeout_ms: 2_000, ..small().0 };
+    let settings = RespSettings { stalled_timeout_ms: 2_000, ..small().0 };
     with((settings, small().1), |ports, _| async move {
         let mut operator = Client::connect(ports.plain).await;
         assert_eq!(operator.ask(&["CLIENT PAUSE 3000 WRITE"]).await, ["+OK"]);
@@ -370,7 +349,8 @@ fn a_large_command_that_waits_for_the_node_is_not_closed_as_unfinished() {
 #[test]
 fn a_large_command_is_not_closed_after_a_stall_of_the_node() {
     let limit = Duration::from_secs(5);
-    let settings = RespSettings { unread_timeout_ms: 5_000, ..small().0 };
+    let settings =
+        RespSettings { unread_timeout_ms: 5_000, stalled_timeout_ms: 5_000, ..small().0 };
     with((settings, small().1), |ports, _| async move {
         let write = |()| {
             let address = ports.plain;
@@ -387,6 +367,8 @@ fn a_large_command_is_not_closed_after_a_stall_of_the_node() {
         };
         let writers = [(); 6].map(write);
         tokio::time::sleep(limit / 10).await;
+        // This starts the detection of stalls.
+        ports.server.look_at_peers();
         std::thread::sleep(limit);
         for writer in writers {
             writer.await.unwrap();
@@ -397,7 +379,8 @@ fn a_large_command_is_not_closed_after_a_stall_of_the_node() {
 #[test]
 fn a_client_with_unsent_replies_is_not_closed_after_a_stall_of_the_node() {
     let limit = Duration::from_secs(5);
-    let settings = RespSettings { unread_timeout_ms: 5_000, ..small().0 };
+    let settings =
+        RespSettings { unread_timeout_ms: 5_000, stalled_timeout_ms: 5_000, ..small().0 };
     with((settings, small().1), |ports, _| async move {
         let reply = [b"*60\r\n".to_vec(), bulk(1_000_000).repeat(60)].concat();
         let mut client = Client::connect(ports.plain).await;
@@ -407,7 +390,7 @@ fn a_client_with_unsent_replies_is_not_closed_after_a_stall_of_the_node() {
         // This starts the detection of stalls.
         ports.server.look_at_peers();
         std::thread::sleep(limit);
-        assert!(!ports.server.reclaim());
+        assert!(!ports.server.reclaim(Shortage::Replies, Instant::now()));
         exchange(&mut client, b"", &reply).await;
         assert_eq!(client.ask(&["PING"]).await, ["+PONG"]);
     });

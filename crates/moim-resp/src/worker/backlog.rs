@@ -11,14 +11,15 @@ use std::collections::VecDeque;
 
 use moim_runtime::out::Out;
 
+use crate::buffers::{BUFFER_BYTES, FREE_BYTES};
 use crate::connection::Connection;
 use crate::encode::{Reply, Syntax};
 use crate::pubsub::Push;
-use crate::redis_server::{RedisServer, SHARE_BYTES};
+use crate::redis_server::RedisServer;
 
 /// A piece of replies is full at this size. With one more reply it still fits into a buffer, unless
 /// that reply is large.
-const PIECE_BYTES: usize = SHARE_BYTES - (4 << 10);
+const PIECE_BYTES: usize = BUFFER_BYTES - (4 << 10);
 
 /// A part of the output that waits.
 #[derive(Debug)]
@@ -105,7 +106,10 @@ impl Backlog {
     /// Returns the last input buffer, with room for more input.
     pub(super) fn room(&mut self, server: &RedisServer) -> &mut Vec<u8> {
         if self.commands.back().is_none_or(|last| last.len() == last.capacity()) {
-            let buffer = server.lend();
+            // Many blocked clients have one short command behind their wait.
+            let is_first = self.commands.is_empty();
+            let buffer =
+                if is_first { Vec::with_capacity(FREE_BYTES / 2) } else { server.buffers.lend() };
             self.command_bytes += buffer.capacity();
             self.commands.push_back(buffer);
         }
@@ -128,11 +132,11 @@ impl Backlog {
     pub(super) fn clear(&mut self, server: &RedisServer) {
         for piece in self.replies.drain(..) {
             if let Piece::Replies(mut replies) = piece {
-                server.give_back(std::mem::take(replies.own()));
+                server.buffers.give_back(std::mem::take(replies.own()));
             }
         }
         while let Some(commands) = self.next_commands() {
-            server.give_back(commands);
+            server.buffers.give_back(commands);
         }
         *self = Self::default();
     }
@@ -140,6 +144,6 @@ impl Backlog {
 
 fn empty_piece(server: &RedisServer) -> Out {
     let mut piece = Out::default();
-    *piece.own() = server.lend();
+    *piece.own() = server.buffers.lend();
     piece
 }

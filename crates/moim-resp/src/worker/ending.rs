@@ -8,7 +8,6 @@
 //! `timeout`. An idle client would mistake the error for the reply to its next command. As with Redis, it finds the
 //! connection closed instead.
 
-use std::rc::Rc;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
@@ -16,7 +15,6 @@ use super::Worker;
 use crate::command;
 use crate::connection::{Closing, Leaving};
 use crate::encode::Reply;
-use crate::parse::Parser;
 
 /// How long a client may keep writing after the last reply. Once it stops, it has the usual time to
 /// read replies.
@@ -141,26 +139,6 @@ impl Worker {
         (self.stalled, self.running) = (None, None);
         self.connection.abandon();
         self.linger();
-    }
-
-    /// Ends the connection now. Replies that have not begun to be sent are dropped, and so are
-    /// later commands.
-    pub(super) fn cut_short(&mut self) {
-        if self.lingering.is_some() {
-            return;
-        }
-        let connection = Rc::clone(&self.connection);
-        (self.stalled, self.running) = (None, None);
-        self.backlog.clear(&connection.server);
-        drop(connection.mailbox.take());
-        connection.server.give_back(std::mem::take(&mut self.input));
-        (self.begin, self.parser) = (0, Parser::default());
-        connection.abandon();
-        connection.routing.forget_kept();
-        self.say_last(
-            "ERR the buffers of all clients are full, so this connection is being closed; commands without a reply \
-             may or may not have been executed. Send less at once, and read replies while sending",
-        );
     }
 
     /// Sends the FIN together with the held reply. Returns whether the connection may be closed

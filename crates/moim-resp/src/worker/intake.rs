@@ -1,111 +1,128 @@
-//! Limits the memory for large commands that are still arriving.
+//! Limits the memory for commands that have not started.
 //!
-//! Such commands may use half of the memory for clients' buffers. Beyond that, connections stop reading until memory is free.
-//! If all of them stopped, none would complete its command, so one connection at a time may go on. That connection is closed
-//! if its client stops sending while others wait.
+//! Such commands may use half of the memory for clients' buffers. Beyond that, a connection reads only up to its allowance,
+//! and then waits in a line. If all connections waited, none would complete its command. So one of them at a time, the
+//! *receiver*, may go on.
 //!
 //! On a small node, a transaction within its own limit may not fit into the buffers. One such transaction at a time is exempt.
 
-use std::rc::{Rc, Weak};
-use std::time::Duration;
+use std::task::{Context, Poll};
 
 use moim_router::Transaction;
 
 use super::Worker;
-use crate::redis_server::SHARE_BYTES;
+use crate::buffers::{BUFFER_BYTES, FREE_BYTES, Shortage};
 
 /// A connection's use of the memory for commands.
 #[derive(Debug, Default)]
 pub(super) struct Intake {
-    /// The bytes that are counted for it.
-    counted: usize,
     /// The size of its queued transaction and watches when they were last counted.
     queued: usize,
-    /// Whether it is the one connection that may exceed the limit.
-    pub(super) is_receiver: bool,
+    /// Its place in the line.
+    ticket: Option<u64>,
+    /// Whether it has waited in the line during this poll.
+    is_waiting: bool,
 }
 
 impl Worker {
-    /// Whether the input buffer may grow by this many bytes. If not, the connection pauses.
-    pub(super) fn may_grow_input(&mut self, bytes: usize) -> bool {
+    pub(super) fn is_receiver(&self) -> bool {
+        self.connection.server.buffers.receiver.get() == Some(self.connection.id)
+    }
+
+    /// Whether the memory for commands has room for an input buffer of this size.
+    #[inline]
+    pub(super) fn has_room_for_input(&self, bytes: usize) -> bool {
         let server = &self.connection.server;
-        let others = server.throttle.command_bytes.get() - self.intake.counted;
-        let own = (self.input.capacity() + bytes).saturating_sub(2 * SHARE_BYTES);
-        let fits = own == 0 || others + own <= server.settings.buffers_bytes_max / 2;
-        if fits || self.intake.is_receiver {
+        let others = server.buffers.command_bytes.get() - self.connection.command_bytes.get();
+        others + bytes <= server.settings.buffers_bytes_max / 2
+    }
+
+    /// Makes this connection the receiver if it has input and it is its turn. Returns whether it did.
+    pub(super) fn becomes_receiver(&mut self, context: &mut Context<'_>) -> bool {
+        match self.stream.poll_has_unread(context) {
+            Poll::Ready(true) => {}
+            Poll::Ready(false) => self.ended = true,
+            Poll::Pending => return false,
+        }
+        if self.ended {
+            return false;
+        }
+        let (connection, now) = (&self.connection, self.now);
+        let buffers = &connection.server.buffers;
+        self.intake.ticket.get_or_insert_with(|| buffers.join_line(connection));
+        let is_next = || buffers.next_in_line(now).is_some_and(|next| next.id == connection.id);
+        self.intake.is_waiting = buffers.receiver.get().is_some() || !is_next();
+        if !self.intake.is_waiting {
+            buffers.receiver.set(Some(connection.id));
             return true;
         }
-        let receiver = server.throttle.receiver.borrow().upgrade();
-        let Some(receiver) = receiver else {
-            server.throttle.receiver.replace(Rc::downgrade(&self.connection));
-            self.intake.is_receiver = true;
-            return true;
-        };
-        let silent = self.now.saturating_duration_since(receiver.seen.active.get());
-        let limit = Duration::from_millis(server.settings.unread_timeout_ms);
-        // After a stall of this node, the receiver first gets time to read what has arrived.
-        let noticed =
-            server.throttle.receiver_overdue.get().filter(|it| *it > receiver.seen.active.get());
-        let is_overdue = silent >= limit && !server.throttle.is_receiver_held.get();
-        let noticed = is_overdue.then(|| noticed.unwrap_or(self.now));
-        server.throttle.receiver_overdue.set(noticed);
-        if noticed.is_some_and(|it| it + limit / 10 <= self.now) && !receiver.is_overfull() {
-            receiver.overfull();
-        }
-        self.connection.seen.active.set(self.now);
+        connection.server.reclaim(Shortage::Commands, now);
+        connection.seen.active.set(now);
         self.pacing.is_paused = true;
         false
     }
 
-    /// Lets another connection exceed the limit, once this connection's large command has left the input buffer.
-    pub(super) fn end_large_command(&mut self) {
-        if self.intake.is_receiver && self.input.len() - self.begin <= SHARE_BYTES {
-            let mut rest = self.connection.server.lend();
-            rest.extend_from_slice(&self.input[self.begin..]);
-            self.input = rest;
-            self.begin = 0;
-            self.intake.is_receiver = false;
-            self.connection.server.throttle.receiver.replace(Weak::new());
+    /// Called when a poll ends. A connection keeps its place in the line only while it tries to read.
+    #[inline]
+    pub(super) fn end_intake(&mut self) {
+        if let Some(ticket) = self.intake.ticket
+            && !std::mem::take(&mut self.intake.is_waiting)
+        {
+            self.intake.ticket = None;
+            self.connection.server.buffers.leave_line(ticket, self.now);
         }
     }
 
-    /// Tells the waiting connections whether the node is the reason that this one reads nothing.
-    pub(super) fn report_hold(&self) {
-        if self.intake.is_receiver {
-            // A task may block for ever, but other commands have a timeout.
-            let awaits_replies =
-                self.running.is_none() && self.connection.flow.borrow().unanswered() > 0;
-            let is_held = self.pacing.is_waiting() || awaits_replies;
-            self.connection.server.throttle.is_receiver_held.set(is_held);
+    /// Lets another connection be the receiver, because this one's command has left the input buffer.
+    #[inline]
+    pub(super) fn end_large_command(&mut self) {
+        if self.is_receiver() {
+            self.shrink_input();
+            let buffers = &self.connection.server.buffers;
+            buffers.receiver.set(None);
+            buffers.wake_next(self.now);
         }
+    }
+
+    /// Moves the rest of the input into a buffer of its own size.
+    pub(super) fn shrink_input(&mut self) {
+        let rest = self.input[std::mem::take(&mut self.begin)..].to_vec();
+        self.connection.server.buffers.give_back(std::mem::replace(&mut self.input, rest));
     }
 
     /// Counts the memory that this connection holds for commands. Returns whether its queued transaction has grown beyond the
     /// memory of all connections. Waiting does not help then, because a queue is only freed by further commands.
     pub(super) fn count_command_bytes(&mut self) -> bool {
         self.update_exemption();
-        let held = self.input.capacity() + self.parser.memory_bytes() + self.counted_kept_bytes();
-        let held = held.saturating_sub(2 * SHARE_BYTES);
-        let before = std::mem::replace(&mut self.intake.counted, held);
+        let input = self.input.capacity() + self.parser.memory_bytes();
+        let input = if self.is_receiver() { 0 } else { input };
+        self.set_command_bytes((input + self.counted_kept_bytes()).saturating_sub(FREE_BYTES));
         let server = &self.connection.server;
-        let total = server.throttle.command_bytes.get() + held - before;
-        server.throttle.command_bytes.set(total);
         // A command that moves from the input buffer to the queue leaves the total as it was, so the queue is compared itself.
         let queued = self.connection.routing.session.borrow().kept_bytes();
         let has_grown = queued > std::mem::replace(&mut self.intake.queued, queued);
         has_grown
             && !self.is_exempt()
-            && queued > SHARE_BYTES
-            && total > server.settings.buffers_bytes_max
+            && queued > BUFFER_BYTES
+            && server.buffers.command_bytes.get() > server.settings.buffers_bytes_max
+    }
+
+    fn set_command_bytes(&self, bytes: usize) {
+        let buffers = &self.connection.server.buffers;
+        let before = self.connection.command_bytes.replace(bytes);
+        buffers.command_bytes.update(|total| total + bytes - before);
+        if bytes < before {
+            buffers.wake_next(self.now);
+        }
     }
 
     fn is_exempt(&self) -> bool {
-        self.connection.server.throttle.large_transaction.get() == Some(self.connection.id)
+        self.connection.server.buffers.large_transaction.get() == Some(self.connection.id)
     }
 
     fn update_exemption(&self) {
         let server = &self.connection.server;
-        let holder = &server.throttle.large_transaction;
+        let holder = &server.buffers.large_transaction;
         if holder.get().is_none() || self.is_exempt() {
             let session = self.connection.routing.session.borrow();
             let bytes = session.transaction.as_ref().map_or(0, Transaction::bytes);
@@ -125,13 +142,12 @@ impl Worker {
 
     /// Called when the connection ends.
     pub(super) fn leave_intake(&mut self) {
-        let throttle = &self.connection.server.throttle;
-        throttle.command_bytes.set(throttle.command_bytes.get() - self.intake.counted);
+        self.intake.is_waiting = false;
+        self.end_intake();
+        self.end_large_command();
+        self.set_command_bytes(0);
         if self.is_exempt() {
-            throttle.large_transaction.set(None);
-        }
-        if self.intake.is_receiver {
-            throttle.receiver.replace(Weak::new());
+            self.connection.server.buffers.large_transaction.set(None);
         }
     }
 }

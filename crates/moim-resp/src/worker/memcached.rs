@@ -95,6 +95,9 @@ fn demand(verb: Verb, keys: usize) -> Demand {
         is_read: verb.returns_values(),
         is_write: verb.writes(),
         is_exec: false,
+        // `mg` can create a key, or hand out the right to refresh it.
+        is_pure: matches!(verb, Verb::Get | Verb::Gets),
+        may_block: false,
     }
 }
 

@@ -19,12 +19,14 @@ mod abandoned;
 mod backlog;
 mod ending;
 mod failover;
+mod holding;
 mod intake;
 mod memcached;
 mod pacing;
 mod patience;
 mod quiet;
 mod reading;
+mod repeat;
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -41,15 +43,16 @@ use moim_router::{Started, Task, route};
 use moim_runtime::net::{Stream, liveness};
 use moim_runtime::out::Out;
 use pacing::{Demand, Pacing};
+use repeat::Repeat;
 use tokio::io::AsyncWrite;
 use tokio::time::Sleep;
 
+use crate::buffers::BUFFER_BYTES;
 use crate::command::{self, Route};
 use crate::connection::{Closing, Connection};
 use crate::encode::{Reply, Syntax};
 use crate::flow::{CommandNumber, Load};
 use crate::parse::{ParseLimits, Parser, Progress, ProtocolError};
-use crate::redis_server::SHARE_BYTES;
 use crate::retry_codes::known_word;
 use crate::settings::Port;
 use crate::window::Window;
@@ -70,6 +73,7 @@ pub(crate) async fn run(connection: &Rc<Connection>, stream: Stream) {
         worker.begin_pacing();
         let poll = liveness::on_behalf_of(worker.stream.liveness(), || worker.poll(context));
         worker.end_pacing();
+        worker.end_intake();
         poll
     })
     .await;
@@ -98,6 +102,11 @@ struct Worker {
     window: Window,
     pacing: Pacing,
     intake: Intake,
+    repeat: Repeat,
+    /// Whether a command that may have written has started since all replies were last sent.
+    owes_write_reply: bool,
+    /// When input last arrived.
+    heard_at: Instant,
     /// Replies that are being written.
     output: Out,
     /// The replies that wait behind those, and the commands that arrived meanwhile.
@@ -124,8 +133,8 @@ impl Drop for Worker {
         self.leave_queue();
         self.leave_intake();
         let server = &self.connection.server;
-        server.give_back(std::mem::take(&mut self.input));
-        server.give_back(std::mem::take(self.output.own()));
+        server.buffers.give_back(std::mem::take(&mut self.input));
+        server.buffers.give_back(std::mem::take(self.output.own()));
         self.backlog.clear(server);
     }
 }
@@ -148,6 +157,9 @@ impl Worker {
             window: Window::default(),
             pacing: Pacing::default(),
             intake: Intake::default(),
+            repeat: Repeat::default(),
+            owes_write_reply: false,
+            heard_at: now,
             output: Out::default(),
             backlog: Backlog::default(),
             crammed: false,
@@ -165,9 +177,6 @@ impl Worker {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.connection.look(context.waker());
         self.now = Instant::now();
-        if self.connection.is_overfull() {
-            self.cut_short();
-        }
         for _ in 0..ROUNDS_MAX {
             self.advance(context);
             if self.may_end_here() || self.must_end_here() {
@@ -236,6 +245,11 @@ impl Worker {
         let mut ended = None;
         loop {
             let Some(pending) = connection.flow.borrow_mut().pop() else { break };
+            if self.repeats(&pending) {
+                connection.flow.borrow_mut().names.pop(pending.names_bytes);
+                connection.wake();
+                break;
+            }
             let ended = *ended.get_or_insert_with(Instant::now);
             connection.seen.active.set(ended);
             let mut reply = pending.reply.unwrap_or(Reply::Silence);
@@ -270,7 +284,7 @@ impl Worker {
                 continue;
             }
             if self.output.own().capacity() == 0 {
-                *self.output.own() = connection.server.lend();
+                *self.output.own() = connection.server.buffers.lend();
             }
             if self.output.is_empty() {
                 connection.seen.unread_since.set(ended);
@@ -449,6 +463,7 @@ impl Worker {
             shards > 1 && self.routed.has_ordered_jobs()
         };
         self.running.is_none()
+            && !self.repeat.holds_later_commands()
             && self.connection.closing() == Closing::Open
             && !self.connection.server.is_draining()
             && flow.len() < settings.pipeline_max
@@ -460,7 +475,12 @@ impl Worker {
 
     /// Bytes of replies that may wait for the client. They get half of the room, as commands may have to wait behind them.
     fn reply_room(&self) -> usize {
-        (self.connection.room_bytes() / 2).max(SHARE_BYTES)
+        let server = &self.connection.server;
+        match self.connection.room_bytes() / 2 {
+            room @ BUFFER_BYTES.. => room,
+            _ if server.is_over_budget() => server.allowance_bytes(),
+            _ => BUFFER_BYTES,
+        }
     }
 
     fn limits(&self) -> ParseLimits {
@@ -550,45 +570,8 @@ impl Worker {
     fn take_next_replies(&mut self) -> bool {
         let Some(next) = self.backlog.next_replies(&self.connection) else { return false };
         let mut written = std::mem::replace(&mut self.output, next);
-        self.connection.server.give_back(std::mem::take(written.own()));
+        self.connection.server.buffers.give_back(std::mem::take(written.own()));
         true
-    }
-
-    /// Returns unused buffers to the pool, and accounts for the memory of the others.
-    fn tidy(&mut self) {
-        let server = Rc::clone(&self.connection.server);
-        self.end_large_command();
-        self.report_hold();
-        if self.begin == self.input.len() && self.input.capacity() > 0 {
-            server.give_back(std::mem::take(&mut self.input));
-            self.begin = 0;
-        }
-        if self.output.is_empty() && self.output.own().capacity() > 0 {
-            server.give_back(std::mem::take(self.output.own()));
-        }
-        let unread = self.input.len() - self.begin;
-        self.connection.seen.input.set((unread, self.input.capacity() - self.input.len()));
-        let is_queue_too_large = self.count_command_bytes();
-        let is_reclaiming = !self.charge() && server.reclaim();
-        if is_queue_too_large && !is_reclaiming {
-            self.connection.overfull();
-            self.cut_short();
-            self.count_command_bytes();
-            self.charge();
-        }
-    }
-
-    /// Records the size of this connection's buffers. Returns whether the buffers of all
-    /// connections still fit.
-    fn charge(&self) -> bool {
-        let held = self.connection.flow.borrow().held_bytes() + self.counted_kept_bytes();
-        let buffers = self.input.capacity()
-            + self.parser.memory_bytes()
-            + self.output.memory_bytes()
-            + self.backlog.memory_bytes()
-            + held;
-        self.connection
-            .charge(buffers.saturating_sub(2 * SHARE_BYTES) + self.stream.buffered_bytes())
     }
 }
 

@@ -2,7 +2,7 @@
 //! down here; it is not refused or disconnected.
 //!
 //! A command waits for the connection's window (`window`), for the node's budget (`throttle`), for the node's disk if it may
-//! write, and for buffer memory if its reply may be large. A pipeline also waits briefly for peers that have just fallen
+//! write, and for buffer memory if it is a read with a large reply (`repeat`). A pipeline also waits briefly for peers that have just fallen
 //! silent, if there is no majority without them. The socket is not read meanwhile, so TCP slows the client down.
 //!
 //! A window cannot protect the commands that are already in progress when a disk stalls. So commands in a pipeline, and all
@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use moim_router::{BATCH_BYTES, DISK_PAUSE_PERCENT, Transaction, many};
 
 use super::Worker;
+use crate::buffers::{BUFFER_BYTES, FREE_BYTES, Shortage};
 use crate::command::{Flag, Found, Route};
 use crate::flow::{CommandNumber, Load};
 use crate::node::{DISK_BUSY_PERCENT, DISK_FULL_PERCENT};
-use crate::redis_server::SHARE_BYTES;
 
 /// Reads that a connection may have in progress however large the node's values are.
 const READS_MIN: usize = 32;
@@ -66,6 +66,10 @@ pub(super) struct Demand {
     pub(super) is_read: bool,
     pub(super) is_write: bool,
     pub(super) is_exec: bool,
+    /// Whether it is a read that changes nothing at all.
+    pub(super) is_pure: bool,
+    /// Whether it may wait for other clients.
+    pub(super) may_block: bool,
 }
 
 impl Demand {
@@ -81,6 +85,8 @@ impl Demand {
             is_read,
             is_write: may_write(found),
             is_exec: found.command.name == "exec",
+            is_pure: is_read,
+            may_block: found.command.has(Flag::BLOCKING),
         }
     }
 }
@@ -127,7 +133,8 @@ impl Worker {
 
     /// Returns the load of the parsed command if it may start now, and chooses its timeout.
     pub(super) fn admit(&mut self, demand: Demand) -> Option<Load> {
-        let Demand { index, keys, reads_many, is_read, is_write, is_exec } = demand;
+        let Demand { index, keys, reads_many, is_read, is_write, is_exec, is_pure, may_block } =
+            demand;
         let input = &self.input[self.begin..];
         let (bytes, is_last) = (self.parser.command_bytes(), self.parser.is_last(input));
         let server = &self.connection.server;
@@ -157,8 +164,22 @@ impl Worker {
 
         let disk_percent = if is_write { server.disk_backlog_percent() } else { 0 };
         let disk_limit = if is_small_and_alone { DISK_FULL_PERCENT } else { DISK_PAUSE_PERCENT };
+        let known_bytes = self.repeat.reply_bytes();
+        let may_be_large = is_read
+            && (known_bytes.is_some()
+                || reply_bytes > FREE_BYTES && reply_bytes > server.allowance_bytes());
+        // A second run would not be tracked after `CLIENT CACHING`, and would not see the same stream entries as new.
+        let may_repeat =
+            may_be_large && is_pure && !may_block && self.connection.tracker.borrow().is_none();
+        let lacks_memory = match known_bytes {
+            Some(bytes) => !server.has_room_for_reply(bytes),
+            None => may_be_large && !may_repeat && server.spare_bytes() / 2 < reply_bytes,
+        } && server.is_over_budget();
+        if lacks_memory {
+            server.reclaim(Shortage::Replies, self.now);
+        }
         let is_blocked = disk_percent >= disk_limit
-            || reply_bytes > SHARE_BYTES && server.is_over_budget()
+            || lacks_memory
             || is_pipelined && (is_read || is_write) && server.node.is_majority_briefly_silent();
         let is_busy =
             is_pipelined || disk_percent >= DISK_BUSY_PERCENT || throttle.is_busy(self.now);
@@ -166,12 +187,14 @@ impl Worker {
             return None;
         }
         self.pacing.had_more_input = !is_last;
-        self.connection.routing.has_long_timeout.set(is_busy || bytes > SHARE_BYTES);
-        if bytes > SHARE_BYTES {
+        self.connection.routing.has_long_timeout.set(is_busy || bytes > BUFFER_BYTES);
+        if bytes > BUFFER_BYTES {
             // This node may not be a replica of the value.
             self.connection.server.throttle.note_value(bytes / keys);
         }
-        Some(Load { cost, keys, reply_bytes: likely.max(guess) })
+        self.keep_for_repeat(may_repeat);
+        self.owes_write_reply |= is_write || is_read && !is_pure;
+        Some(Load { cost, keys, reply_bytes: likely.max(guess), is_pure })
     }
 
     /// The size of the connection's queued transaction. The commands of a large one must not skip the throttle's queue.

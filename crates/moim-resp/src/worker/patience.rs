@@ -11,6 +11,9 @@ use moim_runtime::net::reply_wait::SLOW;
 use super::Worker;
 use crate::connection::Closing;
 
+/// The longest time between two checks of a connection that waits for the node.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
+
 /// The action that the server awaits from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Awaited {
@@ -35,8 +38,12 @@ impl Worker {
         if self.connection.closing() == Closing::Now {
             return Poll::Ready(());
         }
-        let resume =
-            self.pacing.is_paused.then(|| (self.now + PAUSE_POLL_INTERVAL, Awaited::Resume));
+        // Thousands of connections may wait, so a long wait is checked less often.
+        let resume = (self.pacing.is_paused || self.crammed).then(|| {
+            let since = if self.crammed { Some(self.heard_at) } else { self.pacing.waiting_since };
+            let waited = since.map_or(Duration::ZERO, |since| self.now.duration_since(since));
+            (self.now + (waited / 4).clamp(PAUSE_POLL_INTERVAL, POLL_INTERVAL_MAX), Awaited::Resume)
+        });
         let release = self.pacing.held_until.map(|until| (until, Awaited::Resume));
         // The client may give up during these waits, of which the node's loop knows nothing.
         let check = (self.pacing.is_queued() || self.has_busy_task()).then(|| {
@@ -97,8 +104,9 @@ impl Worker {
         let login_ms = if is_stranger { settings.login_timeout_ms } else { 0 };
         let login = after(since, login_ms, Awaited::Login);
         if !self.output.is_empty() {
-            let holds_excess =
-                self.connection.server.is_over_budget() && self.waiting_bytes() > self.reply_room();
+            let holds_excess = !self.owes_write_reply
+                && self.connection.server.is_over_budget()
+                && self.waiting_bytes() > self.reply_room();
             let unread_ms =
                 if self.crammed || holds_excess { settings.unread_timeout_ms } else { 0 };
             let unread = after(seen.unread_since.get(), unread_ms, Awaited::Reading);

@@ -9,8 +9,8 @@ use bytes::BufMut as _;
 use tokio::io::{AsyncRead as _, AsyncReadExt as _, ReadBuf};
 
 use super::Worker;
+use crate::buffers::BUFFER_BYTES;
 use crate::connection::Closing;
-use crate::redis_server::SHARE_BYTES;
 
 /// Room made for reading, in bytes.
 const READ_BYTES: usize = 16 << 10;
@@ -25,16 +25,12 @@ const AHEAD_BUFFERS_MAX: usize = 8;
 impl Worker {
     /// Reads up to one buffer of input. Returns whether there is anything new to process.
     pub(super) fn read(&mut self, context: &mut Context<'_>) -> bool {
+        self.crammed = false;
         if self.lingering.is_some() {
             return self.discard(context);
         }
         if !self.starved || !self.may_execute() {
             self.read_ahead(context);
-            return false;
-        }
-        let unread = self.input.len() - self.begin;
-        let is_growing = unread > SHARE_BYTES && self.input.capacity() - unread < READ_BYTES;
-        if is_growing && !self.ended && !self.may_grow_input(growth(unread, READ_BYTES)) {
             return false;
         }
         if let Some(commands) = self.backlog.next_commands() {
@@ -44,10 +40,17 @@ impl Worker {
         if self.ended {
             return false;
         }
-        self.make_room();
+        if !self.make_room(context) {
+            return self.ended;
+        }
         let before = self.input.len();
-        // A connection that exceeds the limit for commands must not read far beyond the end of its command.
-        let most = if self.intake.is_receiver { SHARE_BYTES } else { usize::MAX };
+        // The receiver must not read far beyond the end of its command.
+        let most = if self.is_receiver() {
+            self.parser.declared_bytes().saturating_sub(before)
+                + self.connection.server.allowance_bytes()
+        } else {
+            usize::MAX
+        };
         let end = self.input.capacity().min(before.saturating_add(most));
         while self.input.len() < end {
             let length = self.input.len();
@@ -71,6 +74,7 @@ impl Worker {
         if bytes > 0 {
             self.connection.seen.received_bytes.update(|received| received + bytes as u64);
             self.connection.seen.active.set(self.now);
+            self.heard_at = self.now;
             self.connection.server.node.hear();
             self.connection.server.count(|stats| stats.input_bytes += bytes as u64);
         }
@@ -80,17 +84,19 @@ impl Worker {
     fn take_up(&mut self, commands: Vec<u8>) {
         if self.begin == self.input.len() {
             self.begin = 0;
-            self.connection.server.give_back(std::mem::replace(&mut self.input, commands));
+            self.connection.server.buffers.give_back(std::mem::replace(&mut self.input, commands));
             return;
         }
-        self.make_room_for(commands.len());
+        self.input.drain(..std::mem::take(&mut self.begin));
+        if self.input.capacity() - self.input.len() < commands.len() {
+            self.input.reserve_exact(growth(self.input.len(), commands.len()));
+        }
         self.input.extend_from_slice(&commands);
-        self.connection.server.give_back(commands);
+        self.connection.server.buffers.give_back(commands);
     }
 
     /// Buffers the input of a client that is not reading its replies, while there is room.
     fn read_ahead(&mut self, context: &mut Context<'_>) {
-        self.crammed = false;
         if self.output.is_empty() || self.ended || self.connection.closing() != Closing::Open {
             return;
         }
@@ -104,7 +110,7 @@ impl Worker {
         let mut count = 0;
         for _ in 0..AHEAD_BUFFERS_MAX {
             let held = self.output.bytes() + self.backlog.memory_bytes();
-            if held >= self.connection.room_bytes().max(2 * SHARE_BYTES) {
+            if held >= 2 * self.reply_room() {
                 self.crammed = self.has_unread(context);
                 break;
             }
@@ -138,7 +144,7 @@ impl Worker {
 
     /// Moves input into the backlog as far as there is room, up to `bytes_max`. Returns whether the input has ended.
     pub(super) fn buffer_input(&mut self, bytes_max: usize, context: &mut Context<'_>) -> bool {
-        let room_bytes = self.connection.room_bytes().max(2 * SHARE_BYTES).min(bytes_max);
+        let room_bytes = (2 * self.reply_room()).min(bytes_max);
         while !self.ended {
             match self.stream.poll_has_unread(context) {
                 Poll::Ready(true) if self.backlog.memory_bytes() < room_bytes => {}
@@ -182,24 +188,34 @@ impl Worker {
         true
     }
 
-    /// Makes room for a read after the remaining input.
-    fn make_room(&mut self) {
-        if self.input.capacity() == 0 {
-            self.input = self.connection.server.lend();
-        }
-        self.make_room_for(READ_BYTES);
-    }
-
-    fn make_room_for(&mut self, bytes: usize) {
+    /// Makes room for a read after the remaining input. Returns false if the connection must wait for memory.
+    fn make_room(&mut self, context: &mut Context<'_>) -> bool {
         if self.begin > 0 {
-            self.input.drain(..self.begin);
-            self.begin = 0;
+            self.input.drain(..std::mem::take(&mut self.begin));
         }
-        let length = self.input.len();
-        if self.input.capacity() - length >= bytes {
-            return;
+        let (length, capacity) = (self.input.len(), self.input.capacity());
+        if capacity - length >= READ_BYTES {
+            return true;
         }
-        self.input.reserve_exact(growth(length, bytes));
+        let wanted = (length + growth(length, READ_BYTES)).max(BUFFER_BYTES);
+        // A command that will not fit must not take the memory that smaller ones could use.
+        if !self.has_room_for_input(wanted.max(self.parser.declared_bytes())) && !self.is_receiver()
+        {
+            let allowance = self.connection.server.allowance_bytes();
+            if length < allowance.max(capacity) {
+                self.input.reserve_exact(allowance.saturating_sub(length));
+                return true;
+            }
+            if !self.becomes_receiver(context) {
+                return false;
+            }
+        }
+        if capacity == 0 {
+            self.input = self.connection.server.buffers.lend();
+        } else {
+            self.input.reserve_exact(wanted - length);
+        }
+        true
     }
 }
 
