@@ -116,12 +116,12 @@ fn concurrent_calls_see_different_times_and_pipelined_calls_share_steps() -> Res
     }
     ensure!(admitted == 100, "{admitted} requests have passed");
 
-    let before = cluster.metric(1, "moim_writes_total")?;
+    let before = cluster.metric(1, "moim_routes_total")?;
     clients[0].send(&(0..300).flat_map(|it| call(&format!("k{it}"))).collect::<Vec<_>>())?;
     for _ in 0..300 {
         ensure!(clients[0].receive()? == Reply::Integer(1));
     }
-    let requests = cluster.metric(1, "moim_writes_total")? - before;
+    let requests = cluster.metric(1, "moim_routes_total")? - before;
     ensure!(requests < 200.0, "300 calls took {requests} requests");
     Ok(())
 }

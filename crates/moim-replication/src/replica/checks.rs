@@ -95,10 +95,11 @@ impl Replica {
         }
         let target = state.placement.locate(namespace, key).ok_or(ReplicaError::NotReady)?;
         let policy = state.placement.policy(namespace).ok_or(ReplicaError::Namespace)?;
+        // The sender may have an older ring. It retries after this answer.
         if policy.sloppy || state.placement.owns(&target) {
             Ok(target)
         } else {
-            Err(ReplicaError::Namespace)
+            Err(ReplicaError::NotReady)
         }
     }
 

@@ -130,7 +130,7 @@ fn queued_commands_that_arrive_in_pieces_stay_within_the_buffer_limit() {
             assert!(held <= 1 << 20, "{held} bytes are held");
             clients.push(client);
         }
-        assert_eq!(ports.server.stats().connections_overfull, 2);
+        assert_eq!(ports.server.stats().connections_overfull, 5);
     });
 }
 

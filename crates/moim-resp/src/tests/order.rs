@@ -70,13 +70,13 @@ fn a_pipeline_equals_its_commands_one_by_one() {
 }
 
 #[test]
-fn pipelined_programs_of_one_slot_make_one_request() {
+fn pipelined_programs_of_one_slot_share_one_step() {
     on_loop(async {
         let ports = Ports::of_node(RespSettings::default()).await;
         let mut client = Client::connect(ports.plain).await;
-        let before = ports.server.node.stats().writes;
+        let before = ports.server.node.stats().checked_steps;
         assert_eq!(client.ask(&["LPUSH list a", "RPOP list"]).await, [":1", "\"a\""]);
-        assert_eq!(ports.server.node.stats().writes - before, 1);
+        assert_eq!(ports.server.node.stats().checked_steps - before, 1);
     });
 }
 

@@ -42,7 +42,7 @@ fn writes_get_their_replies_beside_clients_that_do_not_read() {
         store(&mut worker, "SET page", "+OK\r\n").await;
         let job = bulk(LARGE);
         let array = |head: &str| [head.as_bytes(), &job].concat();
-        let script = encode("EVAL return(redis.call('LPOP',KEYS[1])) 1 jobs");
+        let script = encode("EVAL \"return redis.call('LPOP', KEYS[1])\" 1 jobs");
         let transaction = ["MULTI", "LPOP jobs", "EXEC"].map(encode).concat();
         let cases = [
             ("RPUSH jobs", ":1\r\n", encode("LPOP jobs"), job.clone()),
@@ -152,11 +152,14 @@ fn a_large_command_overtakes_the_senders_that_have_stalled_before_it() {
 fn the_buffers_of_many_connections_are_counted_and_stay_within_the_budget() {
     with(small(), |ports, disk| async move {
         disk.set(0, 5);
-        let write = |number| async move {
-            let mut client = Client::connect(ports.plain).await;
+        let mut clients = Vec::new();
+        for _ in 0..300 {
+            clients.push(Client::connect(ports.plain).await);
+        }
+        let write = |(number, mut client): (usize, Client)| async move {
             exchange(&mut client, &sets(&format!("{number}:"), 1, 100_000), &oks(1)).await;
         };
-        let writers: Vec<_> = (0..300).map(|number| spawn_local(write(number))).collect();
+        let writers: Vec<_> = clients.into_iter().enumerate().map(write).map(spawn_local).collect();
         let most = std::cell::Cell::new(0);
         until(|| {
             most.set(most.get().max(ports.server.buffers_bytes()));
