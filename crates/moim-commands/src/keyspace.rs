@@ -13,7 +13,7 @@ use moim_core::hidden::is_hidden;
 use crate::behaviour::Events;
 use crate::glob::{Glob, PATTERN_BYTES_MAX};
 use crate::program::{Answers, Need};
-use crate::scan_order::{Extent, FORMER_CURSORS, FULL_PAGE_KEYS, PAGE_KEYS_DEFAULT, ScanOrder};
+use crate::scan_order::{Extent, FULL_PAGE_KEYS, PAGE_KEYS_DEFAULT, ScanOrder};
 use crate::table::{Command, Function};
 use crate::{Arguments, KeyType, Keys, Refusal, Reply, syntax_error, wrong_arity};
 
@@ -37,7 +37,7 @@ pub struct Listings {
     pub count: Option<u64>,
     /// Queries, each with the keys that match it.
     pub patterns: Vec<(KeyQuery, Arc<[Bytes]>)>,
-    /// The listings for a script's `SCAN`, one for each query. It is `None` below feature level 6, and without a script.
+    /// The listings for a script's `SCAN`, one for each query. It is `None` without a script.
     pub scans: Option<Vec<ScanListing>>,
     /// The answers for scripts, or `None` if the program has no script.
     pub answers: Option<Arc<Answers>>,
@@ -169,27 +169,21 @@ fn scan_page(
     cursor: i128,
     count: usize,
 ) -> Result<(u64, Vec<Bytes>), Reply> {
-    let scans = listings(keys)?.scans;
-    // A cursor of another order starts the scan again, which `SCAN` allows.
-    let cursors = if scans.is_some() { 0..FORMER_CURSORS.start } else { FORMER_CURSORS };
-    let cursor = u64::try_from(cursor).ok().filter(|it| cursors.contains(it)).unwrap_or(0);
+    let scans = listings(keys)?.scans.unwrap_or_default();
+    let cursor = u64::try_from(cursor).unwrap_or(0);
     let ask = |keys: &mut Keys, query| {
         let count = (count.max(FULL_PAGE_KEYS) as u64).saturating_add(1);
         keys.refuse(Refusal::Needs(Need::Scan { query, cursor, count }))
     };
     let begun = keys.scans().extract_if(.., |it| it.query == query).next();
-    let order = match (begun, scans) {
-        (Some(order), _) if cursor != 0 => order,
-        (_, Some(scans)) => {
+    let order = match begun {
+        Some(order) if cursor != 0 => order,
+        _ => {
             let Some(listing) = scans.iter().find(|it| it.query == query) else {
                 return Err(ask(keys, query));
             };
             let found = corrected(keys, &query, &listing.keys)?;
-            ScanOrder::new(query, Some(listing.extent), found)
-        }
-        (_, None) => {
-            let found = all_matches(keys, &query)?;
-            ScanOrder::new(query, None, found)
+            ScanOrder::new(query, listing.extent, found)
         }
     };
     let Some((next, mut page)) = order.page(cursor, count) else {

@@ -100,4 +100,4 @@ pub use keyspace::{KeyQuery, Listings, ScanListing, check_flush};
 pub use moim_core::object::stream::Stream;
 pub use moim_core::object::{Amount, Contents, Kind};
 pub use reply::{Protocol, Reply};
-pub use scan_order::{Extent, FORMER_CURSORS, KeyOrder};
+pub use scan_order::{Extent, KeyOrder};

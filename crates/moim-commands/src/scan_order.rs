@@ -3,19 +3,12 @@
 //! A key's position follows from its name, and a cursor is the position of the next key. So a
 //! cursor stays valid in later scripts and on other nodes, whichever keys are deleted meanwhile.
 //!
-//! Scripts and connections share one order, [`KeyOrder`]. Below feature level 6, a script can run
-//! on a server that knows only the former order of scripts. That order needs all matches.
-
-use std::ops::Range;
+//! Scripts and connections share one order, [`KeyOrder`]. Its cursors have at most 14 digits, so Lua prints them exactly.
 
 use bytes::Bytes;
 use moim_core::ring::{Partition, PartitionCount, Slot};
 
 use crate::KeyQuery;
-
-/// The cursors of the former order. They lie above those of [`KeyOrder`]. All cursors have at most
-/// 14 digits, so Lua prints them exactly.
-pub const FORMER_CURSORS: Range<u64> = (4 << 44)..(5 << 44);
 
 /// The size of a first page without `COUNT`.
 pub(crate) const PAGE_KEYS_DEFAULT: usize = 1_000;
@@ -79,21 +72,16 @@ pub struct Extent {
 #[derive(Debug)]
 pub(crate) struct ScanOrder {
     pub(crate) query: KeyQuery,
-    /// `None` for all matches in the former order.
-    extent: Option<Extent>,
+    extent: Extent,
     keys: Vec<(u64, Bytes)>,
 }
 
 impl ScanOrder {
-    pub(crate) fn new(query: KeyQuery, extent: Option<Extent>, keys: Vec<Bytes>) -> Self {
-        let Range { start, end } = FORMER_CURSORS;
-        let place = |key: Bytes| match extent {
-            Some(extent) => (extent.order.cursor_of(&key), key),
-            None => (start + moim_core::fingerprint(&key) % (end - start), key),
-        };
+    pub(crate) fn new(query: KeyQuery, extent: Extent, keys: Vec<Bytes>) -> Self {
+        let place = |key: Bytes| (extent.order.cursor_of(&key), key);
         let mut keys: Vec<_> = keys.into_iter().map(place).collect();
         // The script may have written keys beyond the listing.
-        keys.retain(|(at, _)| extent.is_none_or(|it| it.next == 0 || *at < it.next));
+        keys.retain(|(at, _)| extent.next == 0 || *at < extent.next);
         keys.sort_unstable();
         Self { query, extent, keys }
     }
@@ -102,10 +90,10 @@ impl ScanOrder {
     /// the match after it. Keys with the same position share a page. Only the first page of a
     /// large listing is smaller than a full page.
     pub(crate) fn page(&self, cursor: u64, count: usize) -> Option<(u64, Vec<Bytes>)> {
-        if self.extent.is_some_and(|it| cursor < it.from) {
+        if cursor < self.extent.from {
             return None;
         }
-        let unfinished = self.extent.filter(|it| it.next != 0);
+        let unfinished = (self.extent.next != 0).then_some(self.extent);
         let count_min = if cursor == 0 && self.keys.len() > FULL_PAGE_KEYS {
             let listed = self.keys.len() as u64;
             let all = unfinished
@@ -131,7 +119,7 @@ mod tests {
 
     const ORDER: KeyOrder = KeyOrder { partitions: PartitionCount::DEFAULT, only_slot: None };
 
-    fn scan_order(keys: u32, extent: Option<Extent>) -> ScanOrder {
+    fn scan_order(keys: u32, extent: Extent) -> ScanOrder {
         let query = KeyQuery { pattern: Bytes::from_static(b"*"), only: None };
         ScanOrder::new(query, extent, (0..keys).map(|it| Bytes::from(it.to_string())).collect())
     }
@@ -151,13 +139,12 @@ mod tests {
 
     #[test]
     fn a_scan_has_few_pages_and_lua_can_unpack_each() {
-        for extent in [None, Some(Extent { order: ORDER, from: 0, next: 0 })] {
-            let sizes = |keys, count| page_sizes(&scan_order(keys, extent), count);
-            assert_eq!(sizes(0, 10), [0]);
-            assert_eq!(sizes(6_000, 10), [6_000]);
-            assert_eq!(sizes(9_000, 100), [100, 6_000, 2_900]);
-            assert_eq!(sizes(9_000, 10_000), [9_000]);
-        }
+        let extent = Extent { order: ORDER, from: 0, next: 0 };
+        let sizes = |keys, count| page_sizes(&scan_order(keys, extent), count);
+        assert_eq!(sizes(0, 10), [0]);
+        assert_eq!(sizes(6_000, 10), [6_000]);
+        assert_eq!(sizes(9_000, 100), [100, 6_000, 2_900]);
+        assert_eq!(sizes(9_000, 10_000), [9_000]);
     }
 
     #[test]
@@ -165,21 +152,20 @@ mod tests {
         let quarter = (ORDER.cursor_of(b"{a}") >> 32 << 32) + (1 << 30);
         let query = KeyQuery { pattern: Bytes::from_static(b"*"), only: None };
         let keys = (0..40_000).map(|it| Bytes::from(format!("{{a}}{it}"))).collect();
-        let order =
-            ScanOrder::new(query, Some(Extent { order: ORDER, from: 0, next: quarter }), keys);
+        let order = ScanOrder::new(query, Extent { order: ORDER, from: 0, next: quarter }, keys);
         assert!(order.page(0, 10).unwrap().1.len().abs_diff(40_000 / 256) < 10);
     }
 
     #[test]
     fn a_partial_listing_serves_only_the_pages_that_it_covers() {
         let quarter = 1_024 << 32;
-        let order = scan_order(40_000, Some(Extent { order: ORDER, from: 0, next: quarter }));
+        let order = scan_order(40_000, Extent { order: ORDER, from: 0, next: quarter });
         let (second, page) = order.page(0, 10).unwrap();
         assert!(page.len().abs_diff(40_000 / 256) < 10, "{}", page.len());
         let (third, page) = order.page(second, 10).unwrap();
         assert_eq!(page.len(), 6_000);
         assert_eq!(order.page(third, 10), None);
-        let order = scan_order(40_000, Some(Extent { order: ORDER, from: third, next: 0 }));
+        let order = scan_order(40_000, Extent { order: ORDER, from: third, next: 0 });
         assert_eq!(order.page(second, 10), None);
         assert!(order.page(third, 10).is_some());
     }

@@ -128,7 +128,7 @@ struct World {
     /// Old copies of disks.
     backups: BTreeMap<u64, MemoryEngine>,
     options: Options,
-    /// The nodes that report the peer protocol of version 0.5.0.
+    /// The nodes that report the peer protocol of version 0.7.0.
     old: BTreeSet<u64>,
     /// The number of founding nodes.
     founders: usize,
@@ -180,10 +180,10 @@ fn namespaces() -> Namespaces {
 
 impl World {
     /// Creates a cluster of `machines` machines with `shards` nodes each. `how` are the words
-    /// after the count. With `apart`, no nodes are connected yet. `upgrades` explains `old` and `level=4`.
+    /// after the count. With `apart`, no nodes are connected yet. `upgrades` explains `old` and `level=6`.
     fn new(machines: u64, shards: u64, how: &[&str], options: Options) -> Self {
         let (count, apart) = (machines * shards, how.contains(&"apart"));
-        let is_unfinished = how.contains(&"level=4");
+        let is_unfinished = how.contains(&"level=6");
         let is_old = how.contains(&"old") || is_unfinished;
         let mut world = Self {
             machines: BTreeMap::new(),
@@ -613,7 +613,7 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
                     None if word == "skewed" => options.tolerate_skew(),
                     None if word == "volatile" => options.is_volatile = true,
                     None if word == "unpaged" => set_paged_bytes(&mut options, 1 << 40),
-                    _ => assert!(["apart", "old", "level=4"].contains(&word), "no limit is {word}"),
+                    _ => assert!(["apart", "old", "level=6"].contains(&word), "no limit is {word}"),
                 }
             }
             // `3x2` means three machines with two nodes each.

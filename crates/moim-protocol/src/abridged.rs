@@ -1,4 +1,4 @@
-//! An *abridged* object omits the values that its receiver already has, from feature level 5.
+//! An *abridged* object omits the values that its receiver already has.
 //!
 //! A string has one value, and a small hash has one for each field. The receiver takes the
 //! omitted values from a *base*, which may be any version of the key. A checksum tells it whether

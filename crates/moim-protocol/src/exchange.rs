@@ -37,7 +37,7 @@ pub struct Terms {
     pub no_room: bool,
     /// Whether the asking node is being filled, and wants to know how far the answering node is complete.
     pub inherits: bool,
-    /// Whether the answer may be [`Answer::Receiving`]. Needs feature level 5.
+    /// Whether the answer may be [`Answer::Receiving`].
     pub skips_receiving: bool,
 }
 
@@ -148,16 +148,14 @@ pub enum ExchangeQuestion {
     },
     /// Reports that both nodes now have everything that either had in this partition.
     Done(Partition),
-    /// Asks for the objects that the trees do not count, and for all objects of partitions that the asking node has no
-    /// data in.
-    Bulk(BulkChunk),
     /// Asks for the eviction times in this inclusive range of partitions.
     EvictionTimes(Partition, Partition),
-    /// Like [`Self::Bulk`], for a chunk of about this many bytes. Needs feature level 5.
-    SizedBulk(u64, BulkChunk),
-    /// Asks for the size of the peer's data. Needs feature level 5.
+    /// Asks for about this many bytes of the objects that the trees do not count, and of all objects of partitions that
+    /// the asking node has no data in.
+    Bulk(u64, BulkChunk),
+    /// Asks for the size of the peer's data.
     Size,
-    /// Like [`Self::Entries`], for about this many bytes of objects. Needs feature level 5.
+    /// Like [`Self::Entries`], for about this many bytes of objects.
     SizedEntries(u64, ChunkOfEntries),
 }
 
@@ -243,7 +241,7 @@ impl ExchangeQuestion {
             Self::Entries(_) | Self::SizedEntries(..) => QuestionKind::Entries,
             Self::Object { .. } => QuestionKind::Object,
             Self::Done(_) => QuestionKind::Done,
-            Self::Bulk(_) | Self::SizedBulk(..) => QuestionKind::Bulk,
+            Self::Bulk(..) => QuestionKind::Bulk,
             Self::Size => QuestionKind::Size,
             Self::EvictionTimes(..) => QuestionKind::EvictionTimes,
         }
@@ -261,7 +259,7 @@ impl ExchangeQuestion {
                 }
                 Self::Object { key, object, .. } => (key.len() + object.len()) as u64,
                 Self::Begin | Self::Done(_) | Self::EvictionTimes(..) | Self::Size => 0,
-                Self::Bulk(chunk) | Self::SizedBulk(_, chunk) => chunk.from.len() as u64 + 34,
+                Self::Bulk(_, chunk) => chunk.from.len() as u64 + 34,
             }
     }
 }

@@ -43,9 +43,9 @@ pub enum ReplicaError {
     /// The coordinator has not stored its own copy, because no other node has accepted the write.
     Alone,
     /// The replica has joined the write, but has refilled only from its own region. The time is
-    /// that of a version that supersedes the write, or zero. Needs feature level 5.
+    /// that of a version that supersedes the write, or zero.
     Regional(Hlc),
-    /// The relay lacks a value that the write omits. Needs feature level 5.
+    /// The relay lacks a value that the write omits.
     LacksValue,
 }
 

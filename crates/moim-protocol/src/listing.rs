@@ -22,7 +22,7 @@ pub type PagePosition = (Partition, u32);
 pub struct KeyRange {
     /// The position of the first key.
     pub from: PagePosition,
-    /// The further partitions, in ascending order. Below feature level 6 and in a consistent
+    /// The further partitions, in ascending order. In a consistent
     /// namespace, the page ends before them.
     pub further: Vec<Partition>,
     /// The page need not contain the keys that lack this prefix.

@@ -201,7 +201,7 @@ pub struct Options {
     /// The least margin above a node's share of an evicting namespace at which the node evicts in all its partitions, in
     /// bytes. At twice this margin it rejects writes. The margin lets a small cache absorb a burst.
     pub eviction_margin_bytes: u64,
-    /// Whether a request with its own write level never commits in parts, as in version 0.5.0. Only
+    /// Whether a request with its own write level never commits in parts. Only
     /// the simulator sets this, to test steps that lock first.
     pub locks_at_set_levels: bool,
     /// A deliberate bug that the simulator is expected to catch. Always `None` outside the

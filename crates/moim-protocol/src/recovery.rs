@@ -225,7 +225,7 @@ pub struct Standing {
     /// are in a salvage merge. It has no partitions if only lost places need the recovery.
     pub blocked_refill: Option<BlockedRefill>,
     /// Whether a recovery needs no operator as far as this member is concerned. It then has all
-    /// its data, or an intact old copy. It is false below feature level 5.
+    /// its data, or an intact old copy.
     pub may_merge: bool,
 }
 

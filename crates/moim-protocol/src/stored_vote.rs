@@ -4,7 +4,7 @@
 //! *borrows* the value from the key's object on the same disk, and leaves it out. The store replaces the record with a whole
 //! one before that object loses the value. A server calls [`fill_in`] before its node starts.
 //!
-//! From feature level 5, the replies also leave out the values of the record's own objects.
+//! The replies also leave out the values of the record's own objects.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -103,8 +103,8 @@ pub fn encode(round: RoundId, entry: Option<&Entry>) -> Vec<u8> {
 }
 
 /// Encodes a vote without the values of `loans`, whose writes must be strings.
-pub fn encode_borrowing(round: RoundId, entry: &Entry, loans: &[Loan], may_quote: bool) -> Vec<u8> {
-    let quotable = if may_quote { quotable(entry, loans) } else { Vec::new() };
+pub fn encode_borrowing(round: RoundId, entry: &Entry, loans: &[Loan]) -> Vec<u8> {
+    let quotable = quotable(entry, loans);
     if loans.is_empty() && quotable.is_empty() {
         return encode(round, Some(entry));
     }
@@ -250,13 +250,8 @@ mod tests {
             replies: replies.concat().into(),
         };
         let loan = [Loan { write: 0, data_key: vec![0; PREFIX_BYTES].into() }];
-        for (loans, may_quote, copies, values) in [
-            (&[][..], false, 7, Values::Own),
-            (&[], true, 4, Values::Own),
-            (&loan, false, 5, Values::Borrowed),
-            (&loan, true, 3, Values::Borrowed),
-        ] {
-            let record = encode_borrowing(RoundId::default(), &entry, loans, may_quote);
+        for (loans, copies, values) in [(&[][..], 4, Values::Own), (&loan, 3, Values::Borrowed)] {
+            let record = encode_borrowing(RoundId::default(), &entry, loans);
             assert_eq!(record.len() / 2_048, copies);
             let rows = vec![(META_FENCE_VOTE.into(), record.into())];
             let rows = fill_in(rows, |_| Ok::<_, ()>(Some(string(2, 1).encoded))).unwrap();

@@ -33,8 +33,7 @@ pub enum Notice {
     Read(Caller, Bytes),
     /// The subscriber must invalidate a key on the connection with this id. `None` stands for all keys.
     Redirected(u64, Option<Bytes>),
-    /// Keys may have expired whose deadlines did not fit into the sender's table. Below feature
-    /// level 6, the sender skips a number instead.
+    /// Keys may have expired whose deadlines did not fit into the sender's table.
     UnnamedExpiry,
 }
 

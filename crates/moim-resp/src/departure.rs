@@ -18,9 +18,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long one round waits for its replies.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Version 0.5.0 rejects the question. Gossip gets this long to reach such a peer.
-const OLD_PEER_WAIT: Duration = Duration::from_secs(2);
-
 impl RedisServer {
     /// Leaves this node's Sentinel answers and slot table, and keeps serving. Returns when the
     /// cluster port has begun to redirect all slots.
@@ -42,7 +39,6 @@ impl RedisServer {
     async fn await_informed_peers(&self) {
         let own = self.node.own_id().0.to_string();
         let question = |_| OwnedArguments::of(&["cluster", "replicas", &own]);
-        let began = Instant::now();
         let mut peers = self.node.callable_peers();
         // Only members appear in slot tables.
         self.node.record(|record| {
@@ -51,10 +47,7 @@ impl RedisServer {
         while !peers.is_empty() {
             tokio::time::sleep(RETRY_INTERVAL).await;
             let replies = self.call_peers(peers.clone(), question, PEER_TIMEOUT).await.replies;
-            let is_informed = |reply: &Reply| match reply.integer() {
-                Some(knows) => knows == 1,
-                None => began.elapsed() >= OLD_PEER_WAIT,
-            };
+            let is_informed = |reply: &Reply| reply.integer() != Some(0);
             peers.retain(|it| self.node.is_up(*it) && !replies.get(it).is_some_and(is_informed));
         }
     }

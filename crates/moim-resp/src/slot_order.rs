@@ -35,8 +35,7 @@ pub(crate) fn orders(
         successions.spread(owners);
         // Without fenced steps, the first owner runs the updates, so it must stay first too.
         let copies = u8::try_from(holders.len()).unwrap_or(u8::MAX);
-        if record.level >= FeatureLevel::FIVE && Replication::of(policy, copies).has_fenced_steps()
-        {
+        if Replication::of(policy, copies).has_fenced_steps() {
             let mut group = owners.to_vec();
             group.sort_unstable();
             groups.entry(group).or_default().push(owners);

@@ -48,7 +48,6 @@ pub fn code_of(
 ) -> Code {
     let (router, session) = (&connection.router, connection.session.borrow());
     let has_script = commands.iter().any(|command| ScriptCall::is_script(command.borrow()));
-    let has_scans = has_script && router.node.borrow_node().feature_level() >= FeatureLevel::SIX;
     Code {
         caller: connection.client.caller(&commands, false),
         permissions: has_script.then(|| connection.client.permissions()).flatten(),
@@ -63,7 +62,7 @@ pub fn code_of(
             .unwrap_or_default(),
         seed: router.draw(),
         listings: Some(Listings {
-            scans: has_scans.then(Vec::new),
+            scans: has_script.then(Vec::new),
             answers: has_script.then(Arc::default),
             ..Listings::default()
         }),

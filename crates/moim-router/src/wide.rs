@@ -58,14 +58,8 @@ impl Connection {
     fn configured(&self, policy: &Namespace) -> Replication {
         let node = &self.router.node;
         let replication = Replication::of(policy, policy.n.total());
-        if replication.has_centres
-            && let Some(record) = node.borrow_record()
-        {
-            return Replication::configured_in(
-                policy,
-                &node.borrow_node().info().member.dc,
-                record.level,
-            );
+        if replication.has_centres && node.borrow_record().is_some() {
+            return Replication::configured_in(policy, &node.borrow_node().info().member.dc);
         }
         replication
     }

@@ -33,10 +33,8 @@ impl LevelMark {
             Ok(()) => {
                 self.written = Some(level);
                 disk.allow_patches();
-                if level >= FeatureLevel::FIVE {
-                    disk.allow_summaries();
-                    disk.allow_excerpts();
-                }
+                disk.allow_summaries();
+                disk.allow_excerpts();
             }
             Err(why) => {
                 if self.log.admits("mark", &why) {

@@ -55,7 +55,6 @@ pub(super) fn obstacle(first: &ShardServer) -> Option<&'static str> {
     }
     // The first node may still reject this start, and the previous version cannot use added shards.
     record.level.is_retired().then_some(
-        "adding shards needs feature level 4: first run this version with the former number of shards, and \
-         run `moim upgrade finish`",
+        "the data is from an earlier release: first start all servers with this version and the former number of shards",
     )
 }

@@ -38,14 +38,8 @@ const IDENTITY_FORMAT: i64 = 1;
 /// Raise it if a program that knows only the previous version cannot read the new data.
 pub const DISK_FORMAT: u32 = 8;
 
-/// The version of what a node writes at feature level 6.
-const LEVEL_SIX_DISK_FORMAT: u32 = 7;
-
-/// The version of what a node writes at feature level 5.
-const LEVEL_FIVE_DISK_FORMAT: u32 = 6;
-
-/// The version of what a node writes at feature level 4.
-const BASE_DISK_FORMAT: u32 = 5;
+/// The version of what a node writes at [`FeatureLevel::BASE`]. It is the newest that version 0.7.0 opens.
+const BASE_DISK_FORMAT: u32 = 7;
 
 /// The oldest version that has the records which a salvage writes.
 const SALVAGED_DISK_FORMAT: u32 = 4;
@@ -55,15 +49,9 @@ pub(super) const CONVERTED_DISK_FORMAT: u32 = 2;
 
 /// The version of a directory whose node runs under a record of this level.
 ///
-/// Version 0.5.0 must reject a directory with a retired level too. It would run at level 3 there,
-/// although the data has the formats of level 4.
+/// Version 0.7.0 must reject a directory with a retired level too. It would obey that level, although the data has newer formats.
 fn disk_format_of(level: FeatureLevel) -> u32 {
-    match level {
-        FeatureLevel::BASE => BASE_DISK_FORMAT,
-        FeatureLevel::SIX => LEVEL_SIX_DISK_FORMAT,
-        FeatureLevel::SEVEN => DISK_FORMAT,
-        _ => LEVEL_FIVE_DISK_FORMAT,
-    }
+    if level == FeatureLevel::BASE { BASE_DISK_FORMAT } else { DISK_FORMAT }
 }
 
 /// Held while a format file is read and written again: the node's loop and its chores both do that.
@@ -99,7 +87,7 @@ impl Notes {
         Format::read(&self.0).is_ok_and(|format| format.is_some_and(|format| format.was_member))
     }
 
-    /// Whether version 0.5.0 already rejects the directory.
+    /// Whether version 0.7.0 already rejects the directory.
     pub(super) fn is_raised(&self) -> Result<bool, ServerError> {
         Ok(Format::read(&self.0)?.is_some_and(|format| format.disk_format > BASE_DISK_FORMAT))
     }
@@ -553,12 +541,12 @@ mod tests {
 
     #[test]
     fn the_disk_format_follows_the_feature_level_and_never_goes_down() {
-        for (level, format) in [(2, 6), (3, 6), (4, 5), (5, 6), (6, 7), (7, 8)] {
+        for (level, format) in [(2, 8), (4, 8), (5, 8), (6, 7), (7, 8)] {
             let level = FeatureLevel::new(level).unwrap();
             let parent = tempfile::tempdir().unwrap();
             let directory = Directory::open(parent.path()).unwrap();
             directory.notes().has_level(FeatureLevel::BASE).unwrap();
-            assert_eq!(directory.disk_format().unwrap(), 5);
+            assert_eq!(directory.disk_format().unwrap(), 7);
             assert!(!directory.notes().is_raised().unwrap());
             directory.notes().has_level(level).unwrap();
             directory.notes().has_level(FeatureLevel::BASE).unwrap();
@@ -567,7 +555,7 @@ mod tests {
             drop(directory);
             let directory = Directory::open(parent.path()).unwrap();
             assert_eq!(directory.disk_format().unwrap(), format, "level {level}");
-            assert_eq!(directory.notes().is_raised().unwrap(), format > 5);
+            assert_eq!(directory.notes().is_raised().unwrap(), format > 7);
         }
     }
 

@@ -180,11 +180,11 @@ pub enum ServerError {
         /// How many the configuration gives it.
         now: String,
     },
-    /// The cluster is below feature level 4, and a member still runs an older version.
+    /// The cluster is at a retired feature level, and a member still runs an older version.
     #[error(
         "this cluster is at feature level {level}, and the member at {address} runs an older version of Moim, so this \
          version cannot start beside it. Start this server with its previous version again, upgrade all servers through each \
-         release up to 0.5.0, and run `moim upgrade finish` after each. Then upgrade to this version. Or stop all servers, \
+         release up to 0.7.0, and run `moim upgrade finish` after each. Then upgrade to this version. Or stop all servers, \
          and start them with this version. Version 0.1.0 needs that second way. A server that has just salvaged damaged \
          files needs at least 0.4.0 for the first"
     )]

@@ -1,13 +1,13 @@
-//! Starts a node whose stored cluster record is below feature level 4.
+//! Starts a node whose stored cluster record has a retired feature level.
 //!
-//! The node runs at level 4 at once, because a member may be dead and a vote might never end. It cannot go back after that,
+//! The node runs at the base level at once, because a member may be dead and a vote might never end. It cannot go back after that,
 //! and it rejects older peers. So it first makes sure that the cluster has stopped: beside running members of an older
 //! version it would be of no use, and they could not finish their upgrade without it.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use moim_protocol::membership::ClusterRecord;
+use moim_protocol::membership::{ClusterRecord, FeatureLevel};
 use moim_runtime::handle::NodeHandle;
 use moim_runtime::links::Links;
 use tokio::task::JoinSet;
@@ -40,9 +40,10 @@ pub(super) async fn leave(
     }
     notes.has_level(record.level)?;
     warn!(
-        "the cluster was stopped at feature level {}, and runs at level 4 from now on: earlier versions refuse this data \
+        "the cluster was stopped at feature level {}, and runs at level {} from now on: earlier versions refuse this data \
          directory",
-        record.level
+        record.level,
+        FeatureLevel::BASE
     );
     Ok(())
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use moim_protocol::wire::ShardCount;
 use moim_runtime::config::{Config, NodeConfig};
 use moim_runtime::handle::NodeHandle;
-use moim_runtime::links::{Links, ShardAnswer, ask_shards, tell_shards};
+use moim_runtime::links::{Links, ask_shards, tell_shards};
 use moim_runtime::log_limit::LogLimit;
 use moim_runtime::net::{Protocol, Stream, accept_forever};
 use tokio::task::{JoinSet, LocalSet, spawn_local};
@@ -84,11 +84,7 @@ async fn await_limit(addresses: &[String], is_joiner: bool) -> u32 {
             if answers.is_empty() {
                 silent.push(address);
             }
-            counts.extend(answers.into_iter().map(|answer| match answer {
-                ShardAnswer::Count(count) => count,
-                // An older cluster needs equal servers, and shards can be added later.
-                ShardAnswer::TooOld => ShardCount { shards: 1, is_final: true },
-            }));
+            counts.extend(answers);
         }
         if let Some(limit) = limit_of(&counts, is_joiner, silent.is_empty()) {
             return limit.into();
@@ -112,7 +108,7 @@ fn limit_of(counts: &[ShardCount], is_joiner: bool, have_all_answered: bool) -> 
     counts.iter().map(|it| it.shards).min().filter(|_| have_all_answered || of_running.is_some())
 }
 
-async fn ask_all(addresses: &[String]) -> Vec<(String, Vec<ShardAnswer>)> {
+async fn ask_all(addresses: &[String]) -> Vec<(String, Vec<ShardCount>)> {
     let mut questions = JoinSet::new();
     for address in addresses.iter().cloned() {
         questions.spawn_local(async move {
@@ -141,9 +137,7 @@ pub(super) async fn check_founders(
             .find(|it| it.0 == *address)
             .map(|it| &it.1[..])
         {
-            Some([ShardAnswer::Count(count), ..]) if count.is_final => {
-                (address.clone(), count.shards.into())
-            }
+            Some([count, ..]) if count.is_final => (address.clone(), count.shards.into()),
             _ => (address.clone(), *expected),
         };
         let found: Vec<_> = expected.iter().map(found).collect();

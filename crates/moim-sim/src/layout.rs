@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn every_level_is_drawn() {
         let levels: Vec<_> = plans(Workload::Usual).map(|plan| plan.level).collect();
-        for level in [LevelPlan::Four, LevelPlan::Latest, LevelPlan::Upgrade] {
+        for level in [LevelPlan::Base, LevelPlan::Latest, LevelPlan::Upgrade] {
             assert!(levels.contains(&level), "{level:?}");
         }
     }

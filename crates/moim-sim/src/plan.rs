@@ -176,7 +176,7 @@ pub struct Plan {
     pub leases: bool,
     /// Whether the nodes' limits are low enough for requests to reach them.
     pub tight: bool,
-    /// Whether the nodes leave errors of a few seconds uncorrected, as version 0.6.0 does.
+    /// Whether the nodes leave errors of a few seconds uncorrected.
     pub tolerates_skew: bool,
     /// Copies in each data centre, if they are counted there.
     pub by_centre: [u8; CENTRES],
@@ -498,10 +498,7 @@ impl Plan {
         // `Groups::add_to` chooses the clocks of these workloads.
         let has_groups =
             matches!(workload, Workload::Consistent | Workload::Fenced | Workload::Cache);
-        // A calm run allows no error. Below level 5, `docs/reference/failures.md` says: "A server with
-        // a wrong clock then becomes unready, and updates that it leads can fail".
-        let needs_right_clocks = profile == Profile::Calm && plan.level != LevelPlan::Latest;
-        if settings.layout.is_some() && (needs_right_clocks || (has_right_clocks && !has_groups)) {
+        if settings.layout.is_some() && has_right_clocks && !has_groups {
             plan.clocks.fill((0, 0));
         }
         plan
@@ -693,8 +690,6 @@ impl Plan {
             options.collection_writers_max = 1;
         }
         options.keeps_rows = self.keeps_rows;
-        // At level 4, a cluster may still have members of version 0.5.0.
-        options.locks_at_set_levels = self.level == LevelPlan::Four;
         if let Some(groups) = self.groups {
             groups.limit(&mut options);
         }

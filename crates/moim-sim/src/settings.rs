@@ -19,7 +19,7 @@ const RECOVERIES: u32 = 125;
 
 /// The weights of the feature levels of runs.
 const LEVELS: [(u32, LevelPlan); 3] =
-    [(70, LevelPlan::Latest), (10, LevelPlan::Four), (20, LevelPlan::Upgrade)];
+    [(70, LevelPlan::Latest), (10, LevelPlan::Base), (20, LevelPlan::Upgrade)];
 
 /// The runs per thousand that store large collections as rows. A default server uses pages.
 const ROWS: u32 = 100;
@@ -103,11 +103,11 @@ impl FromStr for Workload {
 /// The feature level of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LevelPlan {
-    /// The cluster stays at level 4, because its upgrade from version 0.5.0 is not finished.
-    Four,
+    /// The cluster stays at level 6, because its upgrade from version 0.7.0 is not finished.
+    Base,
     /// The cluster is founded at the latest level.
     Latest,
-    /// The cluster is founded at level 4. It is raised to the latest level during the faults, or
+    /// The cluster is founded at level 6. It is raised to the latest level during the faults, or
     /// when a fixed scenario asks for that.
     Upgrade,
 }
@@ -116,7 +116,7 @@ impl LevelPlan {
     /// The level at which the cluster is founded.
     pub fn founded(self) -> FeatureLevel {
         match self {
-            Self::Four | Self::Upgrade => FeatureLevel::BASE,
+            Self::Base | Self::Upgrade => FeatureLevel::BASE,
             Self::Latest => FeatureLevel::LATEST,
         }
     }
@@ -129,7 +129,7 @@ impl LevelPlan {
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Four => "4",
+            Self::Base => "6",
             Self::Latest => "7",
             Self::Upgrade => "upgrade",
         }
@@ -141,7 +141,7 @@ impl FromStr for LevelPlan {
 
     fn from_str(name: &str) -> Result<Self, String> {
         let found = LEVELS.into_iter().map(|(_, level)| level).find(|it| it.name() == name);
-        found.ok_or_else(|| format!("unknown level '{name}': use 4, 7 or upgrade"))
+        found.ok_or_else(|| format!("unknown level '{name}': use 6, 7 or upgrade"))
     }
 }
 

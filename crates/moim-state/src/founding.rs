@@ -396,17 +396,17 @@ mod tests {
             ring.members().iter().map(|it| it.zone.clone()).collect::<Vec<_>>()
         };
         assert_eq!(zones(FeatureLevel::SEVEN), ["host:a", "host:b"]);
-        assert_eq!(zones(FeatureLevel::SIX), ["default", "default"]);
+        assert_eq!(zones(FeatureLevel::BASE), ["default", "default"]);
     }
 
     #[test]
-    fn founders_agree_on_the_terms_with_the_digest_of_version_0_5() {
+    fn founders_agree_on_the_terms_with_the_digest_of_version_0_7() {
         let mut founding = Founding::new(info(1, "a"), 2, PartitionCount::DEFAULT, 3)
             .with_one_slot([NamespaceId(1)].into());
-        founding.meet(&Hello { protocol: 0x0108, ..hello(2, "b") });
+        founding.meet(&Hello { protocol: 0x010a, ..hello(2, "b") });
         let old = founding.compute_record().unwrap();
         assert_eq!(old.level, FeatureLevel::BASE);
-        let text = format!("{:?} {:?} 4 [1]", PartitionCount::DEFAULT, old.members);
+        let text = format!("{:?} {:?} 6 [1]", PartitionCount::DEFAULT, old.members);
         assert_eq!(old.cluster, moim_core::fingerprint(text.as_bytes()));
 
         founding.meet(&Hello { one_slot: [NamespaceId(2)].into(), ..hello(2, "b") });
@@ -421,13 +421,13 @@ mod tests {
 
     /// The digest does not cover the ring, so founders with different rings would not notice.
     #[test]
-    fn founders_form_the_same_teams_as_version_0_5() {
+    fn founders_form_the_same_teams_as_version_0_7() {
         let mut founding = Founding::new(info(1, "1"), 6, PartitionCount::DEFAULT, 3);
         for node in 2..=6 {
             founding.meet(&hello(node, &node.to_string()));
         }
         assert_eq!(founding.compute_record().unwrap().ring.owners()[..6], [0, 2, 4, 0, 2, 4]);
-        founding.meet(&Hello { protocol: 0x0108, ..hello(2, "2") });
+        founding.meet(&Hello { protocol: 0x010a, ..hello(2, "2") });
         assert_eq!(founding.compute_record().unwrap().ring.owners()[..6], [0, 2, 4, 0, 2, 4]);
     }
 

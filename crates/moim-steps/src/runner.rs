@@ -99,10 +99,8 @@ pub(crate) fn new_keys(
 /// Returns the slack that applies now. A skipped refresh leaves no trace, so it would lose against
 /// an earlier write that has shortened the deadline on the other side of a split.
 fn refresh_slack_percent(policy: &Namespace, state: &NodeState) -> u8 {
-    let applies = policy.refresh_slack_percent > 0
-// A configuration file can set the slack before the cluster has reached its level.
-&& state.feature_level() >= FeatureLevel::FIVE
-&& (policy.is_consistent() || !state.may_be_split());
+    let applies =
+        policy.refresh_slack_percent > 0 && (policy.is_consistent() || !state.may_be_split());
     if applies { policy.refresh_slack_percent } else { 0 }
 }
 

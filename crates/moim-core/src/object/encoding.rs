@@ -34,7 +34,7 @@ const KIND_REVISED_DROPPED: u8 = 6;
 /// A value and a revised value whose header ends with an [`ItemMeta`].
 pub(super) const KIND_ITEM: u8 = 7;
 const KIND_REVISED_ITEM: u8 = 8;
-/// The kinds of refreshes, from feature level 5 on. The last change of the value follows the base.
+/// The kinds of refreshes. The last change of the value follows the base.
 const KIND_REFRESHED_VALUE: u8 = 9;
 const KIND_REFRESHED_DELETED: u8 = 10;
 const KIND_REFRESHED_DROPPED: u8 = 11;

@@ -57,7 +57,7 @@ pub struct Ancestors {
     /// The independent write that the revision derives from.
     pub base: Stamp,
     /// For a *refresh*, the write that last changed the value. A refresh changes only the deadline.
-    /// Below feature level 5 it lacks this stamp, and ranks like a change of the value.
+    /// A refresh of version 0.5.0 lacks this stamp, and ranks like a change of the value.
     pub changed: Option<Stamp>,
 }
 

@@ -235,9 +235,9 @@ impl Counts {
     }
 }
 
-/// Whether a node is in another data centre, and sends its subscriptions.
+/// Whether a node is in another data centre. Such a node sends its subscriptions.
 fn is_remote(node: NodeId, state: &NodeState) -> bool {
-    node != state.own() && !state.is_near(node) && state.feature_level() >= FeatureLevel::FIVE
+    node != state.own() && !state.is_near(node)
 }
 
 fn send(to: NodeId, message: ChannelMessage, state: &mut NodeState) {

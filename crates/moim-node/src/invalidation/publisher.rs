@@ -102,9 +102,6 @@ impl Publisher {
     }
 
     fn report_unnamed_expiry(&mut self, state: &mut NodeState) {
-        if state.feature_level() < FeatureLevel::SIX {
-            return self.report_gap();
-        }
         self.expiries = Expiries::default();
         for (&to, stream) in &mut self.streams {
             stream.add(to, Notice::UnnamedExpiry, state);

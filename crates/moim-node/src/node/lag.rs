@@ -10,9 +10,7 @@ use super::Node;
 
 impl Node {
     pub(super) fn on_lag_tick(&mut self) {
-        let replica = &self.replica;
-        self.lag
-            .on_tick(|it, state| replica.queue_progress(it, state).has_backlog, &mut self.state);
+        self.lag.on_tick(&mut self.state);
     }
 
     pub(super) fn on_lag(&mut self, from: NodeId, message: &LagMessage) {

@@ -444,7 +444,7 @@ mod tests {
     }
 
     fn names_remedy(node: &Node, level: u8) -> bool {
-        let remedy = if level >= 5 { "upgrade that node" } else { "`moim upgrade finish`" };
+        let remedy = if level >= 7 { "upgrade that node" } else { "`moim upgrade finish`" };
         let mut effects = node.state.effects.iter();
         effects.any(|it| matches!(it, Effect::Disconnect(_, why) if why.contains(remedy)))
     }
@@ -454,28 +454,24 @@ mod tests {
     fn a_founder_that_gets_the_first_record_from_a_running_member_refills() {
         let boot = Boot { founding_members: 2, ..Boot::on_empty_disk(info(1)) };
         let mut node = meet_after(boot, PROTOCOL);
-        node.on_record(NodeId(2), ClusterRecord { version: 1, ..record(4) });
+        node.on_record(NodeId(2), ClusterRecord { version: 1, ..record(6) });
         assert!(node.state.completeness.has_begun_refill);
     }
 
     #[test]
     fn an_older_version_is_admitted_only_under_a_record_of_its_levels() {
         for (level, protocol, is_admitted) in [
-            (1, 0x0108, false),
-            (2, 0x0108, false),
-            (3, 0x0108, false),
-            (4, 0x0108, true),
-            (5, 0x0108, false),
-            (5, 0x0109, true),
+            (1, 0x010a, false),
+            (4, 0x0108, false),
+            (4, 0x010a, false),
+            (5, 0x0109, false),
+            (5, 0x010a, false),
             (6, 0x0109, false),
             (6, 0x010a, true),
-            (7, 0x010a, false),
-            (3, 0x0107, false),
-            (4, 0x0107, false),
             (1, PROTOCOL, true),
-            (2, PROTOCOL, true),
-            (3, PROTOCOL, true),
             (4, PROTOCOL, true),
+            (5, PROTOCOL, true),
+            (7, 0x010a, false),
         ] {
             let record = record(level);
             let node = meet(Some(&record), protocol);
@@ -489,9 +485,9 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_a_record_takes_only_level_4_from_version_0_5() {
+    fn a_node_without_a_record_takes_only_level_6_from_version_0_7() {
         for (level, protocol, is_taken) in
-            [(3, 0x0108, false), (3, PROTOCOL, true), (4, 0x0108, true), (5, 0x0108, false)]
+            [(5, 0x010a, false), (5, PROTOCOL, true), (6, 0x010a, true), (7, 0x010a, false)]
         {
             let mut node = meet(None, protocol);
             // The second record was already on its way when the link was closed.

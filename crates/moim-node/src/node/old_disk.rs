@@ -78,12 +78,8 @@ impl Node {
 
     /// Notes the runs and durable batches of the co-owners in a peer's gossip.
     pub(super) fn hear_of_disks(&mut self, from: NodeId, entries: &[GossipEntry]) {
-        let has_level = self.state.feature_level() >= FeatureLevel::FIVE;
         let NodeState { completeness, placement, .. } = &mut self.state;
         self.has_heard_co_owner |= placement.co_owners().contains(&from);
-        if !has_level {
-            return;
-        }
         for entry in entries.iter().filter(|it| placement.co_owners().contains(&it.member)) {
             completeness.peer_disks.hear(entry, entry.member == from);
         }
@@ -114,8 +110,7 @@ impl Node {
         if completeness.has_begun_refill {
             completeness.history.note_refill(None);
         }
-        if let Some(write) = completeness.history.take_write(self.kept_level >= FeatureLevel::FIVE)
-        {
+        if let Some(write) = completeness.history.take_write() {
             store.write(write);
         }
         let has_batch = store.batch_len() > 0 && !store.is_delayed(now.mono_ms);

@@ -52,7 +52,7 @@ impl Node {
         let state = &mut self.state;
         for &(namespace, former) in before {
             let voting = state.placement.usual_voting(namespace);
-            if voting == former || state.feature_level() < FeatureLevel::FIVE {
+            if voting == former {
                 continue;
             }
             let regrouping = self.regrouping.get_or_insert_default();

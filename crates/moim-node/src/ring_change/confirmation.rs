@@ -77,7 +77,6 @@ impl Confirmations {
         let confirmation = &mut self.open[at];
         let has_accepted_nothing = match vote {
             Vote::Promise(accepted) => accepted.is_none() || !state.keeps(Safeguard::OpenVotes),
-            // Version 0.5.0 treats the query as a ballot, and rejects it after a higher one.
             Vote::Refused(promised) => promised.round == QUERY_ROUND,
             Vote::Prepare | Vote::Accept(_) | Vote::Accepted => return,
         };

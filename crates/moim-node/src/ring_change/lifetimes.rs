@@ -71,7 +71,7 @@ impl Lifetimes {
         state: &mut NodeState,
     ) {
         let is_due = state.now.mono_ms >= self.next_mono_ms;
-        if !is_due || record.level < FeatureLevel::FIVE || state.avoids_stamps() {
+        if !is_due || state.avoids_stamps() {
             return;
         }
         let interval_ms = if state.peers.is_large() { LARGE_REPORT_MS } else { REPORT_MS };

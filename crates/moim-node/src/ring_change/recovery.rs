@@ -105,7 +105,6 @@ impl Recovery {
         let mut members = record.members.iter().map(|info| info.member.node);
         let is_due = self.attempt.is_none()
             && state.now.mono_ms >= self.merge_mono_ms
-            && state.feature_level() >= FeatureLevel::FIVE
             && state.keeps(Safeguard::MergeCopies)
             && record.member(state.own()).is_some()
             && members.all(|node| state.can_ask(node) || record.gone.contains(&node));
@@ -291,9 +290,7 @@ fn may_merge(has_places: bool, state: &NodeState) -> bool {
     // A merge under an outdated record would exclude the members that have joined since.
     let is_outdated =
         state.completeness.history.has_heard_of_record_after(state.placement.version());
-    state.feature_level() >= FeatureLevel::FIVE
-        && !is_outdated
-        && (is_intact || !state.keeps(Safeguard::MergeOnlyCopies))
+    !is_outdated && (is_intact || !state.keeps(Safeguard::MergeOnlyCopies))
 }
 
 fn blocked_refill(state: &NodeState) -> Option<BlockedRefill> {

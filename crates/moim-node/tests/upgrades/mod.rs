@@ -2,8 +2,8 @@
 //!
 //! | command | effect |
 //! |---|---|
-//! | `nodes 3 level=4` | founds a cluster at that level, whose nodes all support the latest level |
-//! | `nodes 3 old` | founds a cluster of nodes that report the peer protocol of version 0.5.0 |
+//! | `nodes 3 level=6` | founds a cluster at that level, whose nodes all support the latest level |
+//! | `nodes 3 old` | founds a cluster of nodes that report the peer protocol of version 0.7.0 |
 //! | `upgrade NODE`, `roll-back NODE` | restarts a node with the current or the older protocol |
 //! | `raise NODE` | asks a node to raise the level, which takes up to a second of `pass` |
 //! | `store-level NODE LEVEL` | rewrites the record of a stopped node |

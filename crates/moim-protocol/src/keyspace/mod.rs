@@ -452,8 +452,7 @@ pub struct CompleteTimes {
     pub namespaces: u64,
     /// The time up to which this node is complete in each partition.
     pub reached: BTreeMap<Partition, Hlc>,
-    /// All owners of those partitions have been complete up to this time. It is zero below feature
-    /// level 5.
+    /// All owners of those partitions have been complete up to this time.
     pub shared: Hlc,
 }
 

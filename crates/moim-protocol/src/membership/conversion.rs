@@ -39,8 +39,6 @@ impl ClusterRecord {
         let mut open = self.replacements.open.values();
         let obstacle = if origin.0 >= NamespaceId::NUMBERED {
             "unless it is one of the databases 0 to 15: create another namespace"
-        } else if self.level < FeatureLevel::FIVE {
-            "below feature level 5: run `moim upgrade finish` first"
         } else if self.next.is_some() {
             "during a ring change: wait for it"
         } else if self.backups.restores.contains_key(&id) {

@@ -3,7 +3,7 @@
 //! A node can do more than its cluster's level allows, so that it can run beside older nodes and be replaced by an older version
 //! again. The level is part of the cluster record, and it never goes down.
 //!
-//! A record that an earlier release has stored can have a *retired* level, 1 to 3. A node treats it
+//! A record that an earlier release has stored can have a *retired* level, 1 to 5. A node treats it
 //! as [`FeatureLevel::BASE`] from its start, and needs no vote for that. The members raise the
 //! record when a majority is running.
 
@@ -15,11 +15,6 @@ use super::{PROTOCOL, PROTOCOL_MIN};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FeatureLevel(u8);
 
-/// The oldest peer protocol that a member may speak under a record of each level, starting with
-/// level 1. Version 0.5.0 (0x0108) runs at level 3 under a retired level, so it must not meet nodes
-/// that run at level 4 under the same record.
-const PROTOCOLS: [u16; 7] = [0x0109, 0x0109, 0x0109, PROTOCOL_MIN, 0x0109, 0x010a, 0x010b];
-
 const _: () =
     assert!(FeatureLevel::LATEST.protocol() <= PROTOCOL, "the latest level needs a newer protocol");
 
@@ -27,17 +22,8 @@ impl FeatureLevel {
     /// The level of releases 1 and 2. Its records have formats of their own.
     pub(crate) const FIRST: Self = Self(1);
 
-    /// The highest level of version 0.5.0. Its records add generations and failed backups.
-    pub(crate) const FOUR: Self = Self(4);
-
-    /// The lowest level at which this version runs.
-    pub const BASE: Self = Self::FOUR;
-
-    /// The level of the formats and messages that version 0.5.0 cannot read.
-    pub const FIVE: Self = Self(5);
-
-    /// The level of the messages that version 0.6.0 does not know.
-    pub const SIX: Self = Self(6);
+    /// The lowest level at which this version runs. It is the highest level of version 0.7.0.
+    pub const BASE: Self = Self(6);
 
     /// The level of the formats and messages that version 0.7.0 does not know.
     pub const SEVEN: Self = Self(7);
@@ -60,9 +46,10 @@ impl FeatureLevel {
         self.0
     }
 
-    /// The oldest peer protocol that a member may speak at this level.
+    /// The oldest peer protocol that a member may speak under a record of this level. Earlier versions would obey a retired
+    /// level, so they must not meet the nodes that run above it.
     pub const fn protocol(self) -> u16 {
-        PROTOCOLS[self.0 as usize - 1]
+        if self.0 == Self::BASE.0 { PROTOCOL_MIN } else { 0x010b }
     }
 
     /// The highest level that both this version and a peer with this protocol support.

@@ -2,7 +2,7 @@
 //!
 //! `max_ttl_ms` caps only the writes that follow it. Older values keep their deadlines, and a node
 //! that has not heard of a change applies the former limit. So the setting alone does not say when
-//! a tombstone has outlived every value that it replaces. From feature level 5, the cluster record
+//! a tombstone has outlived every value that it replaces. The cluster record
 //! has a [`Lifetime`] for that purpose.
 //!
 //! Invariant: a lifetime holds for every value that was written under this version of the record or
@@ -87,9 +87,6 @@ impl ClusterRecord {
     /// Brings the lifetimes in line with the limits of `all`, which are this record's namespaces.
     /// `is_new` says whether a generation begins with this record.
     pub fn follow_limits(&mut self, all: &Namespaces, is_new: impl Fn(NamespaceId) -> bool) {
-        if self.level < FeatureLevel::FIVE {
-            return;
-        }
         let lifetime = |policy: &Namespace| {
             let id = policy.id();
             if is_new(id) {

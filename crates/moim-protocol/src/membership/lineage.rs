@@ -59,7 +59,7 @@ impl ClusterRecord {
     }
 
     /// Returns the members that vote on the next version: those in the ring in force, except for
-    /// excluded ones. From feature level 6, no machine has half of the votes if there are three.
+    /// excluded ones. No machine has half of the votes if there are three.
     pub fn voters(&self) -> Vec<NodeId> {
         let in_force = self.ring.members().iter();
         let mut voters: Vec<_> = in_force.clone().filter(|it| !self.is_excluded(it.node)).collect();
@@ -67,7 +67,8 @@ impl ClusterRecord {
         if voters.is_empty() {
             voters.extend(in_force);
         }
-        if self.level >= FeatureLevel::SIX {
+        // The vote that raises a stored record must use the voters that its release has counted.
+        if !self.level.is_retired() {
             voters = without_dominance(voters, |it| it.machine);
         }
         voters.into_iter().map(|it| it.node).collect()

@@ -76,8 +76,8 @@ pub const SMALL_CLUSTER_NODES_MAX: usize = 8;
 /// The version of the peer protocol. Peers with another major version (the upper byte) are refused.
 pub const PROTOCOL: u16 = 0x010b;
 
-/// The oldest version that a peer may speak, which is that of Moim 0.5.0.
-pub const PROTOCOL_MIN: u16 = 0x0108;
+/// The oldest version that a peer may speak, which is that of Moim 0.7.0.
+pub const PROTOCOL_MIN: u16 = 0x010a;
 
 /// The number of secrets that a node can accept at once, and so of its shares and codes.
 pub const SECRETS_MAX: usize = 2;
@@ -146,7 +146,7 @@ pub struct ClusterRecord {
     /// The namespaces that get one slot or are converted if all members find them empty. They
     /// reject writes meanwhile.
     pub switching: BTreeSet<NamespaceId>,
-    /// The next policies of those that are converted. It needs feature level 5.
+    /// The next policies of those that are converted.
     pub conversions: BTreeMap<NamespaceId, Namespace>,
     /// Partitions whose only copies are on removed nodes, oldest first.
     pub losses: Vec<Loss>,
@@ -160,7 +160,7 @@ pub struct ClusterRecord {
     pub libraries: Libraries,
     /// The generations of namespaces.
     pub replacements: Replacements,
-    /// How long the values of a generation can live, if that is known. It needs feature level 5.
+    /// How long the values of a generation can live, if that is known.
     pub lifetimes: BTreeMap<NamespaceId, Lifetime>,
 }
 
@@ -295,8 +295,7 @@ pub struct Hello {
     pub run: u64,
     /// The sender's identity and addresses.
     pub info: MemberInfo,
-    /// The version of the sender's record. It is 0 without a record, and 1 if the sender is too old
-    /// to send it.
+    /// The version of the sender's record. It is 0 without a record.
     pub record: u64,
     /// Whether the sender has no cluster and wants to join this one.
     pub joins: bool,
@@ -305,8 +304,7 @@ pub struct Hello {
     pub challenge: Option<[u8; 32]>,
     /// While the sender founds a cluster, the namespaces that its configuration gives one slot.
     pub one_slot: BTreeSet<NamespaceId>,
-    /// The latest states of its co-owners' disks that the sender has heard of. It has none below
-    /// feature level 5.
+    /// The latest states of its co-owners' disks that the sender has heard of.
     pub seen: SeenRuns,
 }
 
@@ -354,14 +352,14 @@ impl std::fmt::Display for HelloRejection {
             }
             Self::TooOld(theirs) => write!(
                 f,
-                "it runs a version of Moim before 0.5.0 (peer protocol {theirs:#06x}), which cannot share a cluster with \
-                 this version: upgrade all servers to 0.5.0 and run `moim upgrade finish` first, or stop all servers that \
+                "it runs a version of Moim before 0.7.0 (peer protocol {theirs:#06x}), which cannot share a cluster with \
+                 this version: upgrade all servers to 0.7.0 and run `moim upgrade finish` first, or stop all servers that \
                  run an older version and start them with this one; they keep their data"
             ),
             Self::Level(theirs, level) if level.is_retired() => write!(
                 f,
-                "it runs Moim 0.5.0 (peer protocol {theirs:#06x}) at feature level {level}, and this version needs level \
-                 {}: run `moim upgrade finish` while all members run 0.5.0, or stop all servers that run 0.5.0 and start \
+                "it runs Moim 0.7.0 (peer protocol {theirs:#06x}) at feature level {level}, and this version needs level \
+                 {}: run `moim upgrade finish` while all members run 0.7.0, or stop all servers that run 0.7.0 and start \
                  them with this version; they keep their data",
                 FeatureLevel::BASE
             ),

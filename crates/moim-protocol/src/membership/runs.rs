@@ -1,7 +1,7 @@
 //! The records by which a node finds out that its disk is an old copy.
 //!
 //! A *run* lasts from one start of a node to its next stop. Each disk lists its own runs, and the
-//! latest run of each co-owner. Both lists are stored from feature level 5.
+//! latest run of each co-owner. Both lists are stored.
 
 use moim_core::NodeId;
 

@@ -1,4 +1,4 @@
-//! The messages with which nodes compare their clocks. They need feature level 5.
+//! The messages with which nodes compare their clocks.
 
 /// A message about the time. `moim_state::time` has the rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

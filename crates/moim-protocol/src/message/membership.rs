@@ -71,7 +71,7 @@ pub enum MembershipMessage {
         /// another node.
         is_empty: bool,
     },
-    /// Reports how long the sender's values can live. It needs feature level 5.
+    /// Reports how long the sender's values can live.
     Lifetimes(Box<LifetimeReport>),
     /// A vote on the next version of the cluster record.
     Vote {

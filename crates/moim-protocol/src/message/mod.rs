@@ -260,7 +260,7 @@ pub enum Message {
         /// The time up to which the partitions are complete.
         until: Hlc,
     },
-    /// Tells an end of a failed link that the sender has shrunk a collection. Needs feature level 6.
+    /// Tells an end of a failed link that the sender has shrunk a collection.
     Shrunk(Box<Shrunk>),
     /// A message of pub/sub.
     Channels(Box<crate::pubsub::ChannelMessage>),
@@ -430,8 +430,7 @@ pub enum ReadResult {
         /// The idle time.
         seconds: u32,
     },
-    /// Like [`Self::Object`], from a replica that has refilled only from its own region. Needs
-    /// feature level 5.
+    /// Like [`Self::Object`], from a replica that has refilled only from its own region.
     Regional(Option<Bytes>),
     /// The replica rejected the read.
     Refused(ReplicaError),

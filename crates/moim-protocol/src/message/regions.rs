@@ -1,4 +1,4 @@
-//! Messages between data centres, from feature level 5.
+//! Messages between data centres.
 //!
 //! A time is sent as its age in milliseconds, so that no wall clock matters.
 

@@ -176,8 +176,7 @@ pub struct Namespace {
     /// it, it also limits how long tombstones and the headers of expired values are kept (see
     /// [`crate::membership::Lifetime`]). Otherwise they are kept until every replica has them.
     pub max_ttl_ms: Option<u64>,
-    /// A refresh is skipped if it adds less than this share of its time to live. 0 skips none. The
-    /// setting applies from feature level 5 on.
+    /// A refresh is skipped if it adds less than this share of its time to live. 0 skips none.
     pub refresh_slack_percent: u8,
     /// The size limit for key and value together, in bytes, or `None` for [`PAIR_BYTES_DEFAULT`].
     pub max_pair_bytes: Option<u64>,

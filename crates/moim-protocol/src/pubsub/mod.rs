@@ -244,7 +244,7 @@ pub enum ChannelMessage {
     Batch(Batch),
     /// The sender's subscriptions, or `None` if they are many or have just changed.
     Census(Option<Vec<Topic>>),
-    /// Updates the copy of the sender's subscriptions in another data centre, from feature level 5.
+    /// Updates the copy of the sender's subscriptions in another data centre.
     CensusUpdate(CensusUpdate),
     /// Asks for a whole [`Self::CensusUpdate`], because the sender has missed one.
     CensusWanted,
@@ -318,7 +318,7 @@ pub enum ChannelMessage {
     Relayed(Bytes),
     /// Answers earlier programs that wanted a wake-up: these keys have received something.
     WakeUp(Vec<WaitedKeyHash>),
-    /// Tells another owner which expiries have been announced. It needs feature level 5.
+    /// Tells another owner which expiries have been announced.
     Expiries(ExpiryReport),
 }
 

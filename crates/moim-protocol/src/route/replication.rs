@@ -44,12 +44,11 @@ impl Replication {
     }
 
     /// The same with all copies that the namespace asks for, as a node in `dc` sees it.
-    pub fn configured_in(policy: &Namespace, dc: &str, level: FeatureLevel) -> Self {
+    pub fn configured_in(policy: &Namespace, dc: &str) -> Self {
         let mut replication = Self::of(policy, policy.n.total());
         if let Copies::Within(centres) = &policy.n
             && let Some(&copies) = centres.get(dc)
             && copies >= REGION_COPIES_MIN
-            && level >= FeatureLevel::FIVE
         {
             replication.region_copies = copies;
         }

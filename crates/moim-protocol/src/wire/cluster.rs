@@ -8,22 +8,16 @@ use moim_core::ring::{MEMBERS_MAX, Member, PartitionCount, Ring};
 
 use super::codec::{AtMost, Codec, Copied, Field, Varint};
 use super::layout::{enums, structs};
+use super::legacy;
 use super::namespace::{self, ByNamespace};
 use crate::membership::{
     ClusterRecord, FeatureLevel, Generation, Generations, Hello, LOSSES_MAX, Libraries, Lifetime,
-    MemberInfo, Proof, REPLACEMENTS_MAX, Replacement, Replacements, SECRETS_MAX, SeenRuns,
-    USERS_MAX, UserEntry, Users,
+    MemberInfo, PROTOCOL_MIN, Proof, REPLACEMENTS_MAX, Replacement, Replacements, SECRETS_MAX,
+    SeenRuns, USERS_MAX, UserEntry, Users,
 };
 
-/// The format of a record that has never changed. Release 1 knows no other.
-const RECORD_FORMAT: u8 = 1;
-
-/// The format of a record that has changed, or that describes a change.
-const RECORD_FORMAT_CHANGED: u8 = 2;
-
-/// The format of a record above feature level 1. The level follows the format byte.
-/// Releases 1 and 2 cannot read this format.
-const RECORD_FORMAT_LEVELLED: u8 = 3;
+/// The format of a record. Its feature level follows the format byte.
+const RECORD_FORMAT: u8 = 3;
 
 /// The record lists the members of two rings.
 type Members = AtMost<{ 2 * MEMBERS_MAX }>;
@@ -75,58 +69,72 @@ pub(super) fn hello(reader: &mut Reader) -> Result<Hello, DecodeError> {
     let cluster = reader.u64("cluster")?;
     let (settings, run) = (reader.u64("settings")?, reader.u64("run")?);
     let info = Field::take(reader, "member")?;
-    // The hellos of old versions are decoded so that the rejection can name the remedy. That of release 1 ends here.
-    let agreed = (reader.remaining() > 0).then(|| reader.u64("agreed settings")).transpose()?;
-    let cluster = has_cluster.then_some(cluster);
-    // Hellos of versions up to 0x0102 end here. Those versions know only the first record.
-    let says_more = reader.remaining() > 0;
-    let record = if says_more { reader.u64("record")? } else { u64::from(has_cluster) };
-    let joins = says_more && reader.u8("joins")? != 0;
-    // Versions up to 0x0104 end here.
-    let asks = reader.remaining() > 0 && reader.u8("challenge")? != 0;
-    let challenge = asks.then(|| Field::take(reader, "challenge")).transpose()?;
-    // Version 0x0105 ends here.
-    let one_slot = if reader.remaining() > 0 {
-        ByNamespace::take(reader, "namespaces")?
-    } else {
-        BTreeSet::new()
-    };
     // The seen runs follow the offer of TLS, so the caller decodes them.
-    let seen = SeenRuns::default();
-    Ok(Hello {
+    let mut hello = Hello {
         protocol,
-        cluster,
+        cluster: has_cluster.then_some(cluster),
         settings,
-        agreed,
+        agreed: None,
         run,
         info,
-        record,
-        joins,
-        challenge,
-        one_slot,
-        seen,
-    })
+        record: 0,
+        joins: false,
+        challenge: None,
+        one_slot: BTreeSet::new(),
+        seen: SeenRuns::default(),
+    };
+    // The hellos of all versions begin alike. That is enough to reject an older one and name the remedy.
+    if protocol < PROTOCOL_MIN {
+        reader.take("old hello", reader.remaining())?;
+        return Ok(hello);
+    }
+    hello.agreed = Some(reader.u64("agreed settings")?);
+    hello.record = reader.u64("record")?;
+    hello.joins = reader.u8("joins")? != 0;
+    let asks = reader.u8("challenge")? != 0;
+    hello.challenge = asks.then(|| Field::take(reader, "challenge")).transpose()?;
+    hello.one_slot = ByNamespace::take(reader, "namespaces")?;
+    Ok(hello)
 }
 
 pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
-    let is_first = record.level == FeatureLevel::FIRST
-        && record.next.is_none()
-        && record.disks.is_empty()
-        && record.namespaces.is_empty()
-        && record.version == record.ring.version();
     if record.level == FeatureLevel::FIRST {
-        out.put_u8(if is_first { RECORD_FORMAT } else { RECORD_FORMAT_CHANGED });
-    } else {
-        out.put_u8(RECORD_FORMAT_LEVELLED);
-        out.put_u8(record.level.get());
+        return legacy::put_first_level_record(out, record);
     }
+    out.put_u8(RECORD_FORMAT);
+    out.put_u8(record.level.get());
+    put_head(out, record);
+    put_placement(out, record);
+    ByNamespace::put(out, &record.one_slot);
+    ByNamespace::put(out, &record.switching);
+    Losses::put(out, &record.losses);
+    put_users(out, &record.users);
+    record.backups.last_ms.put(out);
+    ByNamespace::put(out, &record.backups.restores);
+    if legacy::has_generations(record.level) {
+        record.backups.has_failed.put(out);
+        record.replacements.put(out);
+    }
+    ByNamespace::put(out, &record.events);
+    record.libraries.put(out);
+    if legacy::has_lifetimes(record.level) {
+        ByNamespace::put(out, &record.lifetimes);
+        namespace::put_conversions(out, &record.conversions);
+    }
+    if record.level >= FeatureLevel::SEVEN {
+        ByNamespace::put(out, &record.strict);
+    }
+}
+
+pub(super) fn put_head(out: &mut Vec<u8>, record: &ClusterRecord) {
     out.put_u64(record.cluster);
     out.put_u64(record.version);
     out.put_u16(record.ring.partitions().get());
     Members::put(out, &record.members);
-    if is_first {
-        return put_owners(out, &record.ring);
-    }
+}
+
+/// Encodes the rings, the members' disks and the namespaces.
+pub(super) fn put_placement(out: &mut Vec<u8>, record: &ClusterRecord) {
     put_ring(out, &record.ring, &record.members);
     out.put_u8(u8::from(record.next.is_some()));
     if let Some(next) = &record.next {
@@ -135,27 +143,6 @@ pub(super) fn put_record(out: &mut Vec<u8>, record: &ClusterRecord) {
     Disks::put(out, &record.disks);
     Gone::put(out, &record.gone);
     namespace::put_agreed(out, &record.namespaces);
-    if record.level > FeatureLevel::FIRST {
-        ByNamespace::put(out, &record.one_slot);
-        ByNamespace::put(out, &record.switching);
-        Losses::put(out, &record.losses);
-        put_users(out, &record.users);
-        record.backups.last_ms.put(out);
-        ByNamespace::put(out, &record.backups.restores);
-        if record.level >= FeatureLevel::FOUR {
-            record.backups.has_failed.put(out);
-            record.replacements.put(out);
-        }
-        ByNamespace::put(out, &record.events);
-        record.libraries.put(out);
-    }
-    if record.level >= FeatureLevel::FIVE {
-        ByNamespace::put(out, &record.lifetimes);
-        namespace::put_conversions(out, &record.conversions);
-    }
-    if record.level >= FeatureLevel::SEVEN {
-        ByNamespace::put(out, &record.strict);
-    }
 }
 
 fn put_users(out: &mut Vec<u8>, users: &Users) {
@@ -171,7 +158,7 @@ fn users(reader: &mut Reader) -> Result<Users, DecodeError> {
     Ok(users.into_iter().collect())
 }
 
-fn put_owners(out: &mut Vec<u8>, ring: &Ring) {
+pub(super) fn put_owners(out: &mut Vec<u8>, ring: &Ring) {
     for &owner in ring.owners() {
         out.put_u16(owner);
     }
@@ -196,13 +183,44 @@ fn put_ring(out: &mut Vec<u8>, ring: &Ring, members: &[MemberInfo]) {
 
 pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> {
     let format = reader.u8("record format")?;
-    let level = match format {
-        RECORD_FORMAT | RECORD_FORMAT_CHANGED => FeatureLevel::FIRST,
-        RECORD_FORMAT_LEVELLED => FeatureLevel::new(reader.u8("feature level")?)
-            .filter(|&level| level > FeatureLevel::FIRST)
-            .ok_or(DecodeError::Invalid("feature level"))?,
-        _ => return Err(DecodeError::Invalid("record format")),
-    };
+    if format != RECORD_FORMAT {
+        return legacy::first_level_record(format, reader);
+    }
+    let level = FeatureLevel::new(reader.u8("feature level")?)
+        .filter(|&level| level != FeatureLevel::FIRST)
+        .ok_or(DecodeError::Invalid("feature level"))?;
+    let mut record = placement(head(reader)?, level, reader)?;
+    record.one_slot = ByNamespace::take(reader, "namespaces with one slot")?;
+    record.switching = ByNamespace::take(reader, "switching namespaces")?;
+    record.losses = Losses::take(reader, "losses")?;
+    record.users = users(reader)?;
+    record.backups.last_ms = Field::take(reader, "last backup")?;
+    record.backups.restores = ByNamespace::take(reader, "restores")?;
+    if legacy::has_generations(level) {
+        record.backups.has_failed = Field::take(reader, "failed backup")?;
+        record.replacements = Field::take(reader, "generations")?;
+    }
+    record.events = ByNamespace::take(reader, "event classes")?;
+    record.libraries = Field::take(reader, "libraries")?;
+    if legacy::has_lifetimes(level) {
+        record.lifetimes = ByNamespace::take(reader, "lifetimes")?;
+        record.conversions = namespace::conversions(reader)?;
+    }
+    if level >= FeatureLevel::SEVEN {
+        record.strict = ByNamespace::take(reader, "strict databases")?;
+    }
+    Ok(record)
+}
+
+/// The first fields of a record.
+pub(super) struct Head {
+    pub(super) cluster: u64,
+    pub(super) version: u64,
+    pub(super) partitions: PartitionCount,
+    pub(super) members: Vec<MemberInfo>,
+}
+
+pub(super) fn head(reader: &mut Reader) -> Result<Head, DecodeError> {
     let cluster = reader.u64("cluster")?;
     let version = reader.u64("record version")?;
     if version == 0 {
@@ -210,13 +228,15 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
     }
     let partitions = PartitionCount::new(u64::from(reader.u16("partitions")?));
     let partitions = partitions.or(Err(DecodeError::Invalid("partitions")))?;
-    let members: Vec<MemberInfo> = Members::take(reader, "members")?;
-    if format == RECORD_FORMAT {
-        let placed = members.iter().map(|info| info.member.clone()).collect();
-        let ring = owners(reader, version, partitions, placed)?;
-        let ring = ring.as_founded().or(Err(DecodeError::Invalid("ring")))?;
-        return Ok(ClusterRecord { version, level, ..ClusterRecord::new(cluster, ring, members) });
-    }
+    Ok(Head { cluster, version, partitions, members: Members::take(reader, "members")? })
+}
+
+/// Decodes the fields of [`put_placement`], and returns a record that has no others.
+pub(super) fn placement(
+    Head { cluster, version, partitions, members }: Head,
+    level: FeatureLevel,
+    reader: &mut Reader,
+) -> Result<ClusterRecord, DecodeError> {
     let current = ring(reader, partitions, &members)?;
     let next = reader.u8("next ring")? != 0;
     let next = next.then(|| ring(reader, partitions, &members)).transpose()?;
@@ -227,29 +247,7 @@ pub(super) fn record(reader: &mut Reader) -> Result<ClusterRecord, DecodeError> 
     let gone = Gone::take(reader, "members that are gone")?;
     let namespaces = namespace::agreed(reader)?;
     let first = ClusterRecord::new(cluster, current, members);
-    let mut record = ClusterRecord { version, next, disks, gone, namespaces, level, ..first };
-    if level > FeatureLevel::FIRST {
-        record.one_slot = ByNamespace::take(reader, "namespaces with one slot")?;
-        record.switching = ByNamespace::take(reader, "switching namespaces")?;
-        record.losses = Losses::take(reader, "losses")?;
-        record.users = users(reader)?;
-        record.backups.last_ms = Field::take(reader, "last backup")?;
-        record.backups.restores = ByNamespace::take(reader, "restores")?;
-        if level >= FeatureLevel::FOUR {
-            record.backups.has_failed = Field::take(reader, "failed backup")?;
-            record.replacements = Field::take(reader, "generations")?;
-        }
-        record.events = ByNamespace::take(reader, "event classes")?;
-        record.libraries = Field::take(reader, "libraries")?;
-    }
-    if level >= FeatureLevel::FIVE {
-        record.lifetimes = ByNamespace::take(reader, "lifetimes")?;
-        record.conversions = namespace::conversions(reader)?;
-    }
-    if level >= FeatureLevel::SEVEN {
-        record.strict = ByNamespace::take(reader, "strict databases")?;
-    }
-    Ok(record)
+    Ok(ClusterRecord { version, next, disks, gone, namespaces, level, ..first })
 }
 
 /// Decodes a ring and the rings of its data centres.
@@ -284,7 +282,7 @@ fn one_ring(
     owners(reader, version, partitions, placed)
 }
 
-fn owners(
+pub(super) fn owners(
     reader: &mut Reader,
     version: u64,
     partitions: PartitionCount,

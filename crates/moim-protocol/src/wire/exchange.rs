@@ -28,9 +28,8 @@ enums! {
         5 => Object { namespace, key, object: Rest },
         6 => Done(partition),
         7 => Begin,
-        8 => Bulk(chunk),
         9 => EvictionTimes(first, last),
-        10 => SizedBulk(bytes, chunk),
+        10 => Bulk(bytes, chunk),
         11 => Size,
         12 => SizedEntries(bytes, chunk),
     }

@@ -40,6 +40,7 @@ mod greeting;
 mod heat;
 mod layout;
 mod lease;
+mod legacy;
 mod limits;
 mod membership;
 mod message;

@@ -34,7 +34,7 @@ const DEFINED: u8 = 1;
 const BOUNDED: u8 = 0x80;
 /// Another flag in that byte. If it is set, the next two bytes are a [`ClientEviction`].
 const CLIENT_EVICTION: u8 = 0x20;
-/// A third flag, from feature level 5 on. If it is set, `refresh_slack_percent` precedes the copies.
+/// A third flag. If it is set, `refresh_slack_percent` precedes the copies.
 const REFRESH_SLACK: u8 = 0x40;
 
 /// The flags of a policy.

@@ -399,26 +399,19 @@ pub(super) fn stored_votes() -> [StoredVotes; 2] {
     })
 }
 
-pub(super) fn hellos() -> [Hello; 4] {
-    // Release 1 does not send the `agreed` field.
-    [(None, None), (Some(5), None), (Some(5), Some(6)), (None, Some(7))].map(|(cluster, agreed)| {
-        let (record, joins) = match agreed {
-            None => (u64::from(cluster.is_some()), false),
-            Some(_) => (4, true),
-        };
-        Hello {
-            protocol: 0x0107,
-            cluster,
-            settings: 1,
-            agreed,
-            run: 2,
-            info: info(3),
-            record,
-            joins,
-            challenge: agreed.filter(|_| cluster.is_none()).map(|_| [9; 32]),
-            one_slot: agreed.map(|_| NamespaceId(7)).into_iter().collect(),
-            seen: crate::membership::SeenRuns::default(),
-        }
+pub(super) fn hellos() -> [Hello; 2] {
+    [(Some(5), 6), (None, 7)].map(|(cluster, agreed)| Hello {
+        protocol: crate::membership::PROTOCOL_MIN,
+        cluster,
+        settings: 1,
+        agreed: Some(agreed),
+        run: 2,
+        info: info(3),
+        record: 4,
+        joins: true,
+        challenge: cluster.is_none().then_some([9; 32]),
+        one_slot: [NamespaceId(7)].into(),
+        seen: crate::membership::SeenRuns::default(),
     })
 }
 
@@ -671,13 +664,8 @@ fn exchanges() -> Vec<Message> {
         ExchangeQuestion::Entries(ChunkOfEntries { below: Some(8), ..chunk }),
         ExchangeQuestion::Object { namespace, key, object },
         ExchangeQuestion::Done(partition),
-        ExchangeQuestion::Bulk(BulkChunk {
-            from: Bytes::from_static(b"from"),
-            last: partition,
-            empty: [5 << 60, 1, 0, 7],
-        }),
         ExchangeQuestion::EvictionTimes(partition, last),
-        ExchangeQuestion::SizedBulk(9, BulkChunk { from: "from".into(), last, empty: [1; 4] }),
+        ExchangeQuestion::Bulk(9, BulkChunk { from: "from".into(), last, empty: [1; 4] }),
         ExchangeQuestion::Size,
     ];
     let begin = |terms| Message::Exchange { op, terms, ask: Box::new(ExchangeQuestion::Begin) };

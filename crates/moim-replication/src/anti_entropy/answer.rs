@@ -67,10 +67,7 @@ impl AntiEntropy {
             ExchangeQuestion::SizedEntries(bytes, chunk) => {
                 return self.begin_asked_chunk(asker, terms, chunk, bytes, state);
             }
-            ExchangeQuestion::Bulk(chunk) => {
-                return self.begin_asked_bulk(asker, terms, chunk, CHUNK_BYTES, state);
-            }
-            ExchangeQuestion::SizedBulk(bytes, chunk) => {
+            ExchangeQuestion::Bulk(bytes, chunk) => {
                 return self.begin_asked_bulk(asker, terms, chunk, bytes, state);
             }
             ExchangeQuestion::Done(partition) => {

@@ -92,11 +92,6 @@ impl AntiEntropy {
 }
 
 impl Asking<'_> {
-    /// Whether the peer queues its reads, and knows the questions of feature level 5.
-    pub(super) fn has_level_five(&self) -> bool {
-        self.state.feature_level() >= FeatureLevel::FIVE
-    }
-
     pub(super) fn id_of(&self, number: u64) -> TaskId {
         TaskId { peer: self.peer, exchange: self.exchange.id, number }
     }
@@ -121,9 +116,8 @@ impl Asking<'_> {
     }
 
     fn start_tasks(&mut self) {
-        let tasks_max = if self.has_level_five() { TASKS_MAX } else { 1 };
         let mono_ms = self.state.now.mono_ms;
-        while self.exchange.tasks.len() < tasks_max {
+        while self.exchange.tasks.len() < TASKS_MAX {
             if self.exchange.queued.is_empty()
                 && let Some(step) = self.next_step()
             {

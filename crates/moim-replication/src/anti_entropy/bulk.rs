@@ -37,9 +37,7 @@ pub(super) struct BulkPosition {
 
 impl Asking<'_> {
     pub(super) fn begin_bulk(&mut self) {
-        if self.has_level_five() {
-            self.exchange.queue(Step::Size);
-        }
+        self.exchange.queue(Step::Size);
         self.exchange.queue(Step::Probe);
     }
 
@@ -75,11 +73,7 @@ impl Asking<'_> {
             chunk.from = from;
         }
         let horizon_ms = horizon_ms.max(self.exchange.terms.horizon_ms);
-        let ask = if self.has_level_five() {
-            ExchangeQuestion::SizedBulk(bytes, chunk)
-        } else {
-            ExchangeQuestion::Bulk(chunk)
-        };
+        let ask = ExchangeQuestion::Bulk(bytes, chunk);
         self.send(task, Terms { horizon_ms, ..self.exchange.terms }, ask, None);
     }
 

@@ -216,7 +216,7 @@ impl Asking<'_> {
         }
         let terms = Terms {
             namespace: only.or(self.exchange.terms.namespace),
-            skips_receiving: is_ordinary && self.has_level_five(),
+            skips_receiving: is_ordinary,
             ..self.exchange.terms
         };
         let slices = AntiEntropy::slice_sums(self.peer, &terms, partition, self.state);

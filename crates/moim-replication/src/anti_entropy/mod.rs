@@ -14,8 +14,7 @@
 //! The traffic is therefore proportional to the differences. A step without an answer is retried. If the exchange
 //! fails, the next one finds the differences that remain.
 //!
-//! Steps 2 to 5 run for many partitions and ranges at once, within a *window* of bytes. Below feature level 5 they
-//! run one at a time, because version 0.5.0 would start all their disk reads together.
+//! Steps 2 to 5 run for many partitions and ranges at once, within a *window* of bytes.
 //!
 //! Between regions, all pairs of owners share one link. Each pair repairs the partitions in another order, and
 //! the receiver passes each object to the owners in its region. A pair compares a partition's sum again just

@@ -335,7 +335,7 @@ impl AntiEntropy {
     }
 
     fn order_for(&mut self, peer: NodeId, (first, last): (u16, u16), state: &NodeState) -> Order {
-        if is_remote(peer, state) && state.feature_level() >= FeatureLevel::FIVE {
+        if is_remote(peer, state) {
             return Order::Shuffled(self.jitter(u64::MAX, state));
         }
         // Each pair starts elsewhere, so that several peers do not send the same objects at once.

@@ -85,31 +85,17 @@ impl Lag {
         self.others.compact_sort_by(|one, other| one.name.cmp(&other.name));
     }
 
-    /// Asks for reports. `has_backlog` says whether this node's queue for a region has one.
-    pub fn on_tick(
-        &mut self,
-        has_backlog: impl Fn(&str, &NodeState) -> bool,
-        state: &mut NodeState,
-    ) {
+    /// Asks for reports.
+    pub fn on_tick(&mut self, state: &mut NodeState) {
         self.follow_record(state);
-        let has_reports = state.feature_level() >= FeatureLevel::FIVE;
-        let is_congested = |region: &&Region| {
-            state.keeps(Safeguard::QueuesFirst)
-                && if has_reports {
-                    !region.is_idle(state)
-                } else {
-                    has_backlog(&region.name, state)
-                }
-        };
+        let is_congested =
+            |region: &&Region| state.keeps(Safeguard::QueuesFirst) && !region.is_idle(state);
         let congested = self.others.iter().filter(is_congested).map(|it| it.name.clone());
         state.regions.congested = congested.collect();
         if self.others.is_empty() || state.halted.is_some() {
             return;
         }
         state.note_clock_reading();
-        if !has_reports {
-            return self.others.iter_mut().for_each(|it| it.first_mono_ms = state.now.mono_ms);
-        }
         let monitor = self.monitor(state);
         if monitor != state.own() {
             return ask(monitor, false, state);
@@ -210,9 +196,6 @@ impl Lag {
 
     /// The lag behind each other region.
     pub fn views(&self, state: &NodeState) -> Vec<ReplicationLag> {
-        if state.feature_level() < FeatureLevel::FIVE {
-            return Vec::new();
-        }
         let is_refilled = self.is_refilled_from_elsewhere(state);
         let view = |region: &Region| {
             // The time is that of the last turn, and an idle node has few turns.

@@ -185,12 +185,8 @@ impl Quorums {
             return self.finish(job.origin, Outcome::Failed(Failure::NoSuchNamespace), state);
         };
         let order = KeyOrder { partitions: ring.partitions(), only_slot: policy.only_slot() };
-        let has_old_peers = state.feature_level() < FeatureLevel::SIX;
-        if has_old_peers {
-            range.prefix.clear();
-        }
         let mut later = None;
-        if has_old_peers || policy.is_consistent() {
+        if policy.is_consistent() {
             later = std::mem::take(&mut range.further).first().copied();
         }
         let mut open = Group::all(&job.admitted, &range, state);

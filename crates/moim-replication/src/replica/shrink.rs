@@ -40,7 +40,6 @@ impl Replica {
     pub(super) fn may_shrink(place: Place, deadline_ms: u64, state: &NodeState) -> bool {
         let partition = place.partition;
         if !state.has_failed_link()
-            || state.feature_level() < FeatureLevel::FIVE
             || state.placement.is_moving(partition)
             || state.placement.is_lost(place)
             || !state.completeness.is_filled(partition)
@@ -132,9 +131,7 @@ fn ends_of_failed_links(target: &Target, state: &NodeState) -> Vec<NodeId> {
     let mut present = state.placement.owners_of(target);
     present.retain(|owner| *owner != state.own() && !state.is_absent(*owner));
     let is_end = |end: &NodeId| {
-        state.feature_level() >= FeatureLevel::SIX
-            && state.can_ask(*end)
-            && present.iter().any(|other| !state.peer_reaches(*end, *other))
+        state.can_ask(*end) && present.iter().any(|other| !state.peer_reaches(*end, *other))
     };
     present.iter().copied().filter(is_end).collect()
 }

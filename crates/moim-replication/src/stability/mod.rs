@@ -251,11 +251,8 @@ impl Stability {
 
     /// Stores the progress, which is valid only with the current version of the record.
     pub fn write_completeness(&mut self, state: &mut NodeState) {
-        let shared = if state.feature_level() >= FeatureLevel::FIVE {
-            state.completeness.progress.values().map(|it| it.shared).min().unwrap_or_default()
-        } else {
-            Hlc::ZERO
-        };
+        let shared =
+            state.completeness.progress.values().map(|it| it.shared).min().unwrap_or_default();
         let partitions = state.completeness.progress.iter_mut();
         let reached = partitions.map(|(&at, progress)| (at, progress.keep()));
         let value = keyspace::encode_complete(state.placement.fingerprint(), reached, shared);

@@ -46,13 +46,7 @@ pub(super) fn run(call: &Call<'_>) -> Decided {
     }
     let own = operation.apply(log, !broadcast.peers.is_empty(), shows_keys);
     Ok(broadcast.into_step(own, move |gathered| match operation {
-        Operation::Get(count) => {
-            let mut entries = merge(gathered.replies, count.min(entries_max));
-            if !shows_keys {
-                entries.iter_mut().for_each(remove_keys);
-            }
-            Ok(Reply::Array(entries))
-        }
+        Operation::Get(count) => Ok(Reply::Array(merge(gathered.replies, count.min(entries_max)))),
         Operation::Len => {
             Ok(Reply::count(usize::try_from(gathered.sum()).unwrap_or(0).min(entries_max)))
         }
@@ -142,15 +136,4 @@ fn merge(logs: Vec<Reply>, count: usize) -> Vec<Reply> {
     });
     entries.truncate(count);
     entries
-}
-
-/// Removes the keys from an entry. A standalone port of version 0.6.0 sends them without being asked.
-fn remove_keys(entry: &mut Reply) {
-    if let Reply::Array(fields) = entry
-        && let Some(Reply::Array(words)) = fields.get_mut(3)
-        && words.last() == Some(&Reply::word(OTHERS_NOT_KEPT))
-    {
-        words.truncate(1);
-        words.push(Reply::word(NOT_KEPT));
-    }
 }

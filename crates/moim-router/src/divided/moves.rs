@@ -265,14 +265,10 @@ impl Move {
             let restore = across::restore(&self.to.key, &collection.contents(), !self.if_missing);
             let code = code_of(connection, self.to.namespace, vec![restore], false);
             Action::Run(Box::new(Program::of(code, [])))
-        } else if self.if_missing && item.flags() != 0 {
+        } else if self.if_missing {
             let add = memcached::set_command(&self.to.key, &value, item, expiry, true);
             let code = code_of(connection, self.to.namespace, vec![add], false);
             Action::Run(Box::new(Program::of(code, [])))
-        } else if self.if_missing {
-            // Unlike Memcached's `add`, this update reports a target with siblings as a conflict.
-            let condition = Condition::IfMissing;
-            Action::Update(Update::Set { value, expiry: Some(expiry), condition })
         } else {
             Action::Put { value: Draft::with_item(&value, item), expiry, context: copied.take() }
         };
@@ -281,7 +277,6 @@ impl Move {
                 *copied = Some(context);
                 Ok(true)
             }
-            Outcome::Updated(update::Reply::Set { applied, .. }) => Ok(applied),
             Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.status().is_some() => Ok(true),
             Outcome::Ran(ProgramResult::Done { reply, .. }) if reply.has_code("BUSYKEY") => {
                 Ok(false)

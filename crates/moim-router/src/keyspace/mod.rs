@@ -14,7 +14,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use moim_commands::glob::{Glob, PATTERN_BYTES_MAX, literal_prefix};
 use moim_commands::program::reply_too_large;
-use moim_commands::{FORMER_CURSORS, KeyOrder, KeyQuery, KeyType, Protocol, Reply, syntax_error};
+use moim_commands::{KeyOrder, KeyQuery, KeyType, Protocol, Reply, syntax_error};
 use moim_core::ring::{Partition, Slot};
 use moim_protocol::api::Action;
 use moim_protocol::listing::KeysPage;
@@ -386,8 +386,7 @@ impl Walk {
     /// Returns the next cursor, and the keys from this cursor on. As in Redis, `COUNT` limits the live keys that are
     /// examined, whether they match or not.
     async fn scan(&self, cursor: u64, options: &ScanOptions) -> Result<(u64, Vec<Bytes>), Reply> {
-        // After a cursor of another order, only a new start misses no key.
-        let mut pager = self.pager(if FORMER_CURSORS.contains(&cursor) { 0 } else { cursor });
+        let mut pager = self.pager(cursor);
         pager.prefix = options.sieve.as_ref().map(|it| it.prefix.clone()).unwrap_or_default();
         let bytes_max = self.router.settings.output_bytes_max / SCAN_BYTES_SHARE;
         let (mut keys, mut missing, mut bytes, mut empty_pages) = (Vec::new(), options.count, 0, 0);

@@ -1,7 +1,7 @@
 //! [`Pager`]: reads the keys of some partitions in order, one page at a time.
 //!
-//! One request covers as many partitions as should fill a page, so a listing costs what its keys cost. Below feature
-//! level 6 and in a consistent namespace, a request covers one partition. The pager then sends several at once, and
+//! One request covers as many partitions as should fill a page, so a listing costs what its keys cost. In a
+//! consistent namespace, a request covers one partition. The pager then sends several at once, and
 //! uses the key counts to skip empty partitions.
 
 use std::collections::VecDeque;
@@ -154,8 +154,7 @@ impl Pager {
 
     /// Sends the requests for the first open partitions.
     async fn read(&mut self, limit: usize) -> Result<(), Failure> {
-        let spans_partitions = self.node.borrow_node().feature_level() >= FeatureLevel::SIX
-            && !self.node.is_consistent(self.template.namespace);
+        let spans_partitions = !self.node.is_consistent(self.template.namespace);
         let mut width = if self.ahead.is_empty() { self.width_for(limit) } else { 1 };
         let mut limit = limit;
         if !spans_partitions && self.ahead.is_empty() {

@@ -158,7 +158,6 @@ impl NamespaceConfig {
             read_leases: policy.read_leases.then_some(true),
             ttl_ms: policy.ttl_ms.unwrap_or(0),
             max_ttl_ms: policy.max_ttl_ms.unwrap_or(0),
-            // Version 0.5.0 would reject this key in a file of adopted settings.
             refresh_slack_percent: Some(policy.refresh_slack_percent).filter(|&it| it > 0),
             max_pair_bytes: policy.max_pair_bytes,
             max_bytes: policy.max_bytes.map(SizeLimit),

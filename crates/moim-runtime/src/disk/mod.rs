@@ -99,12 +99,12 @@ impl Disk {
         self.engine.allow_patches(moim_protocol::keyspace::revised_value);
     }
 
-    /// Lets the commit log refer to the objects in a vote, which version 0.5.0 cannot read.
+    /// Lets the commit log refer to the objects in a vote. The directory must be marked first.
     pub(crate) fn allow_excerpts(&self) {
         self.engine.allow_excerpts(moim_protocol::stored_vote::EXCERPT_RULE);
     }
 
-    /// Lets new tables store summaries, which version 0.5.0 cannot read.
+    /// Lets new tables store summaries. The directory must be marked first.
     pub(crate) fn allow_summaries(&self) {
         self.engine.allow_summaries();
     }

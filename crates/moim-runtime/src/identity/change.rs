@@ -149,13 +149,6 @@ impl Editor<'_> {
                 Some(self.with_rules(User::new(checked_name(name)?, version), rules)?)
             }
         };
-        if after.as_ref().is_some_and(|user| !user.stored_passwords.is_empty())
-            && record.is_none_or(|record| record.level < FeatureLevel::FIVE)
-        {
-            let why =
-                "more passwords for 'default' need feature level 5: run `moim upgrade finish`";
-            return Err(ChangeError::Refused(why.to_owned()));
-        }
         let relies_on = self.remaining_administrator(record, before.as_deref(), after.as_ref())?;
         let change = (before.as_deref() != after.as_ref()).then(|| {
             let name = String::from_utf8_lossy(name).into_owned();

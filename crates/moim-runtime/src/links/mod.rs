@@ -90,7 +90,7 @@ use self::outsiders::Outsiders;
 pub use self::reports::ReportRequest;
 use self::reports::Reports;
 pub(crate) use self::resume::ResumeGate;
-pub use self::shard_counts::{ShardAnswer, ask_shards, tell_shards};
+pub use self::shard_counts::{ask_shards, tell_shards};
 pub use self::trust::Trust;
 use crate::inbox::Inbox;
 use crate::log_limit::LogLimit;

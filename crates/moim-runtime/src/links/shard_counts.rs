@@ -16,15 +16,6 @@ use crate::net::Stream;
 /// The dialing side sends this byte to ask for the number. No frame begins with it.
 pub(super) const QUESTION_BYTE: u8 = b'S';
 
-/// The answer of a peer port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ShardAnswer {
-    /// The server's number of shards.
-    Count(ShardCount),
-    /// The server runs a version that does not know the question.
-    TooOld,
-}
-
 /// Sends a number of shards on an accepted connection.
 pub async fn tell_shards(stream: &mut Stream, count: ShardCount) {
     let mut frame = Vec::new();
@@ -34,7 +25,7 @@ pub async fn tell_shards(stream: &mut Stream, count: ShardCount) {
 }
 
 /// Returns the answers of the servers that a peer address leads to.
-pub async fn ask_shards(address: &str) -> Vec<ShardAnswer> {
+pub async fn ask_shards(address: &str) -> Vec<ShardCount> {
     let mut answers = Vec::new();
     for place in tokio::net::lookup_host(address).await.into_iter().flatten() {
         answers.extend(hello::in_time(ask(place)).await);
@@ -42,22 +33,14 @@ pub async fn ask_shards(address: &str) -> Vec<ShardAnswer> {
     answers
 }
 
-async fn ask(place: SocketAddr) -> Result<ShardAnswer, HelloError> {
+async fn ask(place: SocketAddr) -> Result<ShardCount, HelloError> {
     let mut stream = Stream::from(TcpStream::connect(place).await.map_err(HelloError::Io)?);
-    let is_version_known = match hello::hear_greeting(&mut stream).await?.0 {
-        Greeting::Shards(count) => return Ok(ShardAnswer::Count(count)),
-        Greeting::Hello(hello, _) if hello.protocol < FeatureLevel::SIX.protocol() => {
-            return Ok(ShardAnswer::TooOld);
-        }
-        Greeting::Hello(..) => true,
-        Greeting::TlsRequired => false,
-    };
+    if let Greeting::Shards(count) = hello::hear_greeting(&mut stream).await?.0 {
+        return Ok(count);
+    }
     stream.write_u8(QUESTION_BYTE).await.map_err(ended)?;
-    match hello::hear_greeting(&mut stream).await {
-        Ok((Greeting::Shards(count), _)) => Ok(ShardAnswer::Count(count)),
-        // An older server that requires TLS closes the connection.
-        Err(HelloError::Closed) if !is_version_known => Ok(ShardAnswer::TooOld),
-        Ok(_) => Err(HelloError::Closed),
-        Err(error) => Err(error),
+    match hello::hear_greeting(&mut stream).await?.0 {
+        Greeting::Shards(count) => Ok(count),
+        _ => Err(HelloError::Closed),
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! While all nodes agree on which node serialises the key, the replies must be linearizable
 //! (`order`). That means they match those of a single copy that runs the requests in some order
-//! that agrees with real time. Below feature level 4, the count that `DEL` returns is an exception.
+//! that agrees with real time.
 //!
 //! The behaviour of the single copy is implemented here again, independently of the node.
 

@@ -40,14 +40,14 @@ Options:
                     across (programs on keys of several slots),
                     consistent (a consistent namespace), fenced (one slot as one Redis),
                     cache (an evicting namespace), leases (mostly reads under leases) or
-                    regional (one of several regions as one Redis; ignores --profile, --layout and --level 4)
+                    regional (one of several regions as one Redis; ignores --profile, --layout and --level 6)
                     [default: one of the first three, chosen by the seed; a sweep uses each of
                     the others for every eighth or sixteenth seed, but regional only with
                     --regions, for half of the seeds].
   --ring KIND       Whether nodes join and leave: changes or fixed [default: chosen by the seed].
   --recovery        End every run with a lost majority and a forced recovery [default: one in eight].
-  --level LEVEL     The feature level: 4, 7 or upgrade (raised from 4 to 7 during the faults)
-                    [default: chosen by the seed; 6 in seven runs of ten].
+  --level LEVEL     The feature level: 6, 7 or upgrade (raised from 6 to 7 during the faults)
+                    [default: chosen by the seed; 7 in seven runs of ten].
   --layout SxS      The servers and the shards of each, such as 1x4, 2x1 or Nx2. N is the profile's
                     number, which is three or more [default: chosen by the seed].
   --regions         Give every run two or three regions, unless --profile or --layout rules that out

@@ -97,12 +97,6 @@ fn an_outranked_owner_settles_its_keys_before_the_audit() {
     check_slow_loads(301_160);
 }
 
-/// The nodes speak the protocol of version 0.5.0, so they forward a pop to the only owner.
-#[test]
-fn a_forwarded_pop_gets_its_wake_up_from_a_group() {
-    check_slow_loads(301_736);
-}
-
 #[test]
 #[ignore = "slow"]
 fn a_node_that_was_muted_recognises_the_messages_of_a_takeover() {

@@ -410,11 +410,10 @@ impl World {
         }
     }
 
-    /// The range of a partition. It includes the two neighbours once all nodes let a page span partitions.
+    /// The range of a partition and its two neighbours.
     pub(crate) fn range_around(&self, partition: Partition, limit: u16) -> KeyRange {
-        let is_raised = self.nodes().all(|node| node.feature_level() >= FeatureLevel::SIX);
         let all = self.latest_record().into_iter().flat_map(|it| it.ring.partitions().all());
-        let mut near = all.filter(|it| it.get().abs_diff(partition.get()) <= is_raised.into());
+        let mut near = all.filter(|it| it.get().abs_diff(partition.get()) <= 1);
         let first = near.next().unwrap_or(partition);
         KeyRange { further: near.collect(), ..KeyRange::of((first, 0), limit) }
     }

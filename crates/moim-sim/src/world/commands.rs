@@ -1,7 +1,7 @@
 //! Translates simulated requests into programs of Redis commands, and the programs' replies back
 //! into answers for the history.
 //!
-//! An edit of one key is sent as a command. Some `SET`s are sent as [`Action::Update`], as version 0.4.0 sends them.
+//! An edit of one key is sent as a command. Some `SET`s are sent as [`Action::Update`], as version 0.7.0 can send them.
 
 use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};

@@ -4,7 +4,7 @@
 //! deadline. The act has three rounds: one without faults, one in which nodes restart before the deadlines, and one with
 //! faults throughout. No event may come before its deadline has passed on some clock. In the first two rounds each node
 //! must also deliver each event exactly once, within a second after the deadline has passed on all clocks.
-//! In the third round, some node must deliver the expiry of each key at least once, from feature level 5.
+//! In the third round, some node must deliver the expiry of each key at least once.
 
 use std::collections::BTreeMap;
 
@@ -392,10 +392,6 @@ impl Act<'_> {
 
     /// Waits until some node has delivered the expiry of each key that has certainly expired.
     fn await_certain_expiries(&mut self) -> Result<(), String> {
-        // `docs/reference/messages.md` says: "Each expiry is published at least once, from feature level 5."
-        if self.world.nodes().any(|node| node.feature_level() < FeatureLevel::FIVE) {
-            return Ok(());
-        }
         let end_us = self.world.now_us() + FAILOVER_MS_MAX * 1_000;
         loop {
             let is_missing = |story: &&Story| {

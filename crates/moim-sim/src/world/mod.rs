@@ -20,7 +20,7 @@
 //! | `routers` | connections that take Redis commands and return Redis replies |
 //! | `routes` | counting the routes of requests, and sending commands on the rare ones |
 //! | `faults` | injecting and healing faults |
-//! | `upgrade` | founding a cluster at feature level 4, and raising the level |
+//! | `upgrade` | founding a cluster at feature level 6, and raising the level |
 //! | `disaster` | losing a majority and forcing a recovery |
 //! | `message_order` | the order of the messages that concurrent scripts publish |
 //! | `pubsub` | subscribing and publishing during faults |

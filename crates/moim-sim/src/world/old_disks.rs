@@ -102,8 +102,7 @@ impl World {
             let Input::Peer(from, Message::Gossip(entries)) = input else { return None };
             let peer = self.index_of(*from)?;
             let batch = self.old_disks.snapshots.get(&peer)?.batch;
-            let is_heard = record.level >= FeatureLevel::FIVE
-                && record.member(*from).is_some()
+            let is_heard = record.member(*from).is_some()
                 && entries.iter().any(|it| it.member == *from && it.durable.0 > batch);
             is_heard.then_some(peer)
         };

@@ -1,7 +1,7 @@
-//! Founds a cluster at feature level 4, and raises it to the latest level as `moim upgrade finish`
+//! Founds a cluster at feature level 6, and raises it to the latest level as `moim upgrade finish`
 //! does.
 //!
-//! Every node runs the same code. The founders only report the peer protocol of version 0.5.0 in
+//! Every node runs the same code. The founders only report the peer protocol of version 0.7.0 in
 //! their first hellos.
 
 use moim_node::Node;
@@ -137,11 +137,10 @@ mod tests {
 
     #[test]
     fn a_scenario_is_founded_at_its_level_and_raised_only_on_request() {
-        assert!(LevelPlan::Four.founded() < FeatureLevel::FIVE);
         for (level, founded) in [
             (None, FeatureLevel::LATEST),
-            (Some(LevelPlan::Four), LevelPlan::Four.founded()),
-            (Some(LevelPlan::Upgrade), LevelPlan::Four.founded()),
+            (Some(LevelPlan::Base), FeatureLevel::BASE),
+            (Some(LevelPlan::Upgrade), FeatureLevel::BASE),
         ] {
             let (profile, ring_changes) = (Some(Profile::Calm), Some(false));
             let mut world =

@@ -31,8 +31,6 @@ use moim_storage::{Family, Write};
 #[derive(Debug, Default)]
 pub struct DiskHistory {
     stored: StoredRuns,
-    /// Whether the disk has the list. From then on, every run must add itself.
-    is_on_disk: bool,
     is_changed: bool,
 }
 
@@ -41,7 +39,7 @@ impl DiskHistory {
     pub(crate) fn restore(boot: &Boot) -> Result<Self, BootError> {
         let batch = boot.batch()?.0;
         let Some(mut stored) = boot.runs()? else {
-            // The disk is empty, or was last used below feature level 5.
+            // The disk is empty, or was last used by version 0.5.0 or earlier.
             let stored = StoredRuns {
                 unlisted_generation: boot.generation()?,
                 unlisted_batch: batch,
@@ -52,7 +50,7 @@ impl DiskHistory {
         if let Some(last) = stored.runs.last_mut() {
             last.mark.batch = batch;
         }
-        Ok(Self { stored, is_on_disk: true, is_changed: false })
+        Ok(Self { stored, is_changed: false })
     }
 
     /// The generation that a new run must exceed, so that it is never taken for an unlisted one.
@@ -134,13 +132,12 @@ impl DiskHistory {
         self.stored.heard_record > version
     }
 
-    /// Returns the write that stores the list, if it has changed. The first write needs `has_level`.
-    pub fn take_write(&mut self, has_level: bool) -> Option<Write> {
-        if !self.is_changed || !(has_level || self.is_on_disk) {
+    /// Returns the write that stores the list, if it has changed.
+    pub fn take_write(&mut self) -> Option<Write> {
+        if !self.is_changed {
             return None;
         }
         self.is_changed = false;
-        self.is_on_disk = true;
         let key = Bytes::from_static(META_RUNS);
         Some(Write::Put { family: Family::Meta, key, value: self.stored.encode() })
     }

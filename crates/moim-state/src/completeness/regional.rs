@@ -18,8 +18,7 @@ impl Completeness {
     pub fn is_regional(&self, place: Place, placement: &Placement) -> bool {
         let Some(refill) = &self.refill else { return false };
         let Some(policy) = placement.policy(place.namespace) else { return false };
-        placement.record().is_some_and(|record| record.level >= FeatureLevel::FIVE)
-            && policy.w.is_local()
+        policy.w.is_local()
             // The end of a refill may still clear a tree that evicts, or merge salvaged objects.
             && !policy.evicts()
             && !refill.terms.has_set_aside

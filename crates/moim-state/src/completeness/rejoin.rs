@@ -2,7 +2,7 @@
 //!
 //! A node cannot tell by itself that its disk is an old copy. Its co-owners send the last state that they have seen in
 //! their hellos (`disk_history`). Every peer also has the node's highest durable batch in memory, and includes it in the
-//! first gossip message on each connection. Below feature level 5, that is the only evidence.
+//! first gossip message on each connection.
 //!
 //! Until all peers have reported, the node answers *not ready* for its own replicas, because its answers or votes could
 //! contradict acknowledged writes (INV-6). Meanwhile it stores incoming writes and coordinates requests, but does not

@@ -16,7 +16,7 @@
 //! | `clock_bound` | the persisted upper bound of the clock |
 //! | `time` | asking other machines for their clocks |
 //! | `timestamps` | whether a timestamp is too far ahead of the clock |
-//! | `peer_clocks` | the peers' clocks below feature level 5 |
+//! | `clock_leads` | how far this node's time is ahead of its peers' |
 //! | `deadlines` | the index of keys by the time at which they or their fields expire |
 //! | `disk_room` | which requests are rejected while the disk is full |
 //! | `late` | finding stalled peers, and moving leaders away from them |
@@ -48,6 +48,7 @@ mod admission;
 mod bookmarks;
 mod calls;
 mod clock_bound;
+mod clock_leads;
 mod clock_reports;
 mod deadlines;
 mod detours;
@@ -63,7 +64,6 @@ mod locks;
 mod outbox;
 mod paging;
 mod patience;
-mod peer_clocks;
 mod prefetch;
 mod read_latches;
 mod regions;
@@ -90,6 +90,7 @@ use moim_core::ring::{Partition, PartitionCount};
 use moim_protocol::route::RouteCounts;
 use moim_storage::Family;
 
+use clock_leads::ClockLeads;
 use deadlines::Deadlines;
 pub use deadlines::{CheckResult, field_deadline_ms, key_deadline_ms};
 use disk_room::FullDisks;
@@ -97,7 +98,6 @@ pub use disk_room::Purpose;
 pub use gate::{KeptRecord, NOTHING};
 pub use lease_gate::QuorumReply;
 pub use limits::Victim;
-use peer_clocks::PeerClocks;
 pub use read_latches::expires_between;
 pub use request_deadline::Deadline;
 pub use task::{CreatedSibling, NewSibling, RemoteWrite, Task};
@@ -197,7 +197,7 @@ pub struct NodeState {
     latest_wall_ms: u64,
     pub time: NodeTime,
     time_sources: time::TimeSources,
-    peer_clocks: PeerClocks,
+    clock_leads: ClockLeads,
     /// The clock bounds that are still in use, in order.
     clock_bounds: Vec<ClockBound>,
     /// Whether the node has started with a bound on its clock, from a disk that needed no refill.
@@ -283,7 +283,7 @@ impl NodeState {
             latest_wall_ms: bound_ms,
             time: NodeTime::new(now, bound_ms),
             time_sources: time::TimeSources::default(),
-            peer_clocks: PeerClocks::new(now, boot.options.max_clock_skew_ms),
+            clock_leads: ClockLeads::new(),
             clock_bounds: vec![ClockBound::stored(bound_ms)],
             had_clock_bound,
             deadlines: Deadlines::new(&boot.stored_trees, &boot.options),
@@ -399,7 +399,6 @@ impl NodeState {
     /// Replaces the tolerated clock difference with that of the cluster that this node joins.
     pub fn set_max_clock_skew(&mut self, skew_ms: u64) {
         self.options.max_clock_skew_ms = skew_ms;
-        self.peer_clocks = PeerClocks::new(self.now, skew_ms);
     }
 
     /// Whether this node has been removed from the cluster.
@@ -550,9 +549,6 @@ impl NodeState {
     pub fn end_batch(&mut self) {
         self.store.end_expiring_loans(self.now.wall_ms);
         self.store.pages.set_disk_room(self.disk_room);
-        if self.feature_level() >= FeatureLevel::SIX {
-            self.store.pages.pager.allow_edits();
-        }
         self.store.commit(self.now.mono_ms, &mut self.effects, &mut self.stats);
     }
 

@@ -242,8 +242,7 @@ impl NodeState {
         !owners.iter().all(|&it| self.yields_for_disk(it))
     }
 
-    /// The owner that examines a key when its deadline is due. Below feature level 5 the others drop their rows, so
-    /// all owners must choose alike.
+    /// The owner that examines a key when its deadline is due.
     pub fn deadline_examiner(&self, owners: &[NodeId]) -> Option<NodeId> {
         let reachable = owners.iter().copied().filter(|&it| self.can_ask(it));
         reachable.min_by_key(|&it| self.yields_for_disk(it))

@@ -1,8 +1,7 @@
 //! Asks other machines for their clocks, and sets the time of the turn. [`crate::time`] has the rules.
 //!
 //! A node asks instead of reading the clock reports, because only a round trip shows how old a
-//! reading is. Below feature level 5, a node uses its machine's clock, and `peer_clocks` limits the
-//! damage.
+//! reading is.
 
 use moim_core::maps::{VecMap, VecSet};
 use moim_core::sort::CompactSort as _;
@@ -24,13 +23,11 @@ const URGENT_POLL_MS: u64 = 200;
 pub(super) struct TimeSources {
     /// The version of the cluster record that the next two fields follow.
     record: u64,
-    /// The number of machines, or 0 if the node has no record of feature level 5.
+    /// The number of machines, or 0 if the node has no record.
     machines: usize,
     /// The members on other machines, in the order in which this node chooses them.
     members: Vec<(NodeId, MachineId)>,
     asked_mono_ms: Option<u64>,
-    /// Whether this run began below feature level 5, so that it has stamped writes by its machine's clock.
-    has_used_machine: bool,
     /// The number of jumps that each peer has reported.
     jumps: VecMap<NodeId, u64>,
 }
@@ -43,7 +40,6 @@ impl NodeState {
             self.time_sources.asked_mono_ms = None;
         }
         self.take_time();
-        self.peer_clocks.pass(self.now);
     }
 
     #[inline]
@@ -67,10 +63,6 @@ impl NodeState {
         let Some(record) = self.placement.record() else { return };
         let (sources, own) = (&mut self.time_sources, &self.info.member);
         sources.record = record.version;
-        if record.level < FeatureLevel::FIVE {
-            sources.has_used_machine = true;
-            return;
-        }
         let members = record.members.iter().map(|info| &info.member);
         let mut others: Vec<_> = members.filter(|it| it.machine != own.machine).collect();
         // Near machines answer sooner. Each node begins after its own id, which spreads the load.
@@ -96,13 +88,6 @@ impl NodeState {
         self.lacks_time() && self.keeps(Safeguard::LoneStamps)
     }
 
-    /// Whether the node rejects the writes that need a peer. It first compares its clock when an upgrade is
-    /// finished, and the transactions that are in progress then must not fail.
-    #[inline]
-    pub fn rejects_stamped_writes(&self) -> bool {
-        self.avoids_stamps() && !(self.time_sources.has_used_machine && self.awaits_time())
-    }
-
     /// Whether the time is in question, and a connected peer can answer.
     #[inline]
     pub fn awaits_time(&self) -> bool {
@@ -122,22 +107,7 @@ impl NodeState {
     /// The time that most clocks have reached, in Unix milliseconds, or 0 if that is unknown. A value
     /// may be reclaimed only if it expired before this time, with a further margin for clock skew.
     pub fn passed_ms(&self) -> u64 {
-        match self.placement.record() {
-            Some(record) if record.level < FeatureLevel::FIVE => {
-                self.peer_clocks.passed_ms(record.members.len() < 2)
-            }
-            Some(_) if self.time.is_known() => self.now.wall_ms,
-            _ => 0,
-        }
-    }
-
-    /// The time by which the leader of a consistent group stamps writes and judges expiry.
-    pub fn leader_time_ms(&self) -> u64 {
-        if self.feature_level() < FeatureLevel::FIVE {
-            self.peer_clocks.voted_ms()
-        } else {
-            self.now.wall_ms
-        }
+        if self.placement.record().is_some() && self.time.is_known() { self.now.wall_ms } else { 0 }
     }
 
     /// Notes that a peer has connected or disconnected.

@@ -154,8 +154,10 @@ fn roll_back(volume: &Volume, position: Position, writes: &mut Vec<Write>) {
 impl Pages {
     pub(crate) fn new(disk: Arc<dyn PageSource>, options: &Options) -> Self {
         let (unsynced, shape) = (Arc::new(Unsynced::new(disk)), options.pages);
+        let pager = Pager::new(Arc::<Unsynced>::clone(&unsynced), shape);
+        pager.allow_edits();
         Self {
-            pager: Pager::new(Arc::<Unsynced>::clone(&unsynced), shape),
+            pager,
             shape,
             unsynced,
             volumes: BTreeMap::new(),

@@ -93,7 +93,6 @@ impl Placement {
     ) -> Replication {
         let mut replication = Replication::of(policy, copies);
         if is_by_centre(policy)
-            && self.record().is_some_and(|it| it.level >= FeatureLevel::FIVE)
             && let Some(region) = region.and_then(|index| self.region_table(table, index))
             && region.copies >= self.region_copies_min
         {

@@ -61,7 +61,6 @@ impl Store {
         meta_key: Bytes,
         (round, entry): (RoundId, Option<&Arc<Entry>>),
         wall_ms: u64,
-        level: FeatureLevel,
         locate: impl Fn(&[u8]) -> Option<Bytes>,
     ) -> BatchId {
         let Some(entry) = entry else {
@@ -80,8 +79,7 @@ impl Store {
             }
         }
         loans.sort_unstable_by(|one, other| one.data_key.cmp(&other.data_key));
-        let record =
-            stored_vote::encode_borrowing(round, entry, &loans, level >= FeatureLevel::FIVE);
+        let record = stored_vote::encode_borrowing(round, entry, &loans);
         if loans.is_empty() {
             return self.put_vote(meta_key, record);
         }
@@ -178,13 +176,9 @@ mod tests {
         let mut entry = Entry { replies, ..Entry::new(Hlc::ZERO, &writes, &Vec::new()) };
         store.note_same_values(&mut entry, &writes, 0);
         let entry = Arc::new(entry);
-        store.write_vote(
-            META_FENCE_VOTE.into(),
-            (RoundId::default(), Some(&entry)),
-            0,
-            FeatureLevel::FIVE,
-            |_| Some(target().data_key),
-        );
+        store.write_vote(META_FENCE_VOTE.into(), (RoundId::default(), Some(&entry)), 0, |_| {
+            Some(target().data_key)
+        });
         assert!(store.batch.last().unwrap().bytes() < 256);
 
         change(&mut store, target().data_key);

@@ -123,7 +123,7 @@ impl Group {
         }
         let Some(lead) = &mut self.lead else { return };
         let Phase::Running(batch) = &mut lead.phase else { return };
-        let now_ms = cx.state.leader_time_ms();
+        let now_ms = cx.state.now.wall_ms;
         let progress = batch.run((&self.log, &lead.voters), now_ms, scripts, cx);
         batch.take_lacks().into_iter().for_each(|lack| self.load(lack, cx));
         if progress == Progress::Computes {

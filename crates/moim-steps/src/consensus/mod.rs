@@ -110,8 +110,7 @@ impl Consensus {
     ) {
         self.with_group(place, state, |group, cx| match message {
             GroupMessage::Prepare(round) => group.on_prepare(round, cx),
-            GroupMessage::Promise(round, wall_ms, promise) => {
-                cx.state.hear_voter_time(from, &round, wall_ms);
+            GroupMessage::Promise(round, _, promise) => {
                 group.compare_history(from, promise.applied, cx);
                 if !promise.is_copying {
                     group.note_applied_by(from, promise.applied.index, cx.state);
@@ -125,10 +124,7 @@ impl Consensus {
                 }
                 group.on_accept(round, entry, cx);
             }
-            GroupMessage::Accepted(round, wall_ms) => {
-                cx.state.hear_voter_time(from, &round, wall_ms);
-                group.on_accepted(from, &round, cx);
-            }
+            GroupMessage::Accepted(round, _) => group.on_accepted(from, &round, cx),
             GroupMessage::Reject(ballot, promised) => group.on_reject(ballot, promised, cx),
             GroupMessage::Chosen(ballot, index) => {
                 group.on_chosen(ballot, index, cx);

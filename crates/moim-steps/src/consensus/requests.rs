@@ -192,7 +192,7 @@ impl Group {
     ) {
         let Some(mut local) = self.local.take() else { return };
         let voters = self.voters(cx.state);
-        let now_ms = cx.state.leader_time_ms();
+        let now_ms = cx.state.now.wall_ms;
         let progress = local.run((&self.log, &voters), now_ms, scripts, cx);
         local.take_lacks().into_iter().for_each(|lack| self.load(lack, cx));
         for (waiter, answer) in local.take_answers() {

@@ -157,15 +157,6 @@ impl AttemptOp {
             && sets.voters().is_reached(Level::Quorum, owners, may_hear)
     }
 
-    /// Whether the key's only owner runs version 0.5.0, whose own updates merge. A request that
-    /// may have run must still ask the group.
-    fn has_owner_without_group(&self, state: &NodeState) -> bool {
-        let admitted = &self.job.admitted;
-        admitted.sets.in_force == 1
-            && self.doubted.is_none()
-            && !state.peers.speaks(admitted.owners[0], FeatureLevel::FIVE.protocol())
-    }
-
     /// Gives the request the voters of the adopted record.
     fn choose_voters(&mut self, state: &NodeState) {
         let former = self.job.admitted.voting;
@@ -386,7 +377,7 @@ impl Delivery {
         {
             op.choose_voters(state);
         }
-        if !op.job.admitted.has_fenced_steps() || op.has_owner_without_group(state) {
+        if !op.job.admitted.has_fenced_steps() {
             return self.run_without_group(*op, state);
         }
         if op.waits_for_former_groups(state) {

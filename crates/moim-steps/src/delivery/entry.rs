@@ -86,7 +86,7 @@ impl Delivery {
         } else {
             route_in_slot(&origin, &request, &admitted, state)
         };
-        if state.rejects_stamped_writes() && !request.action.is_read() && admitted.needs_w() > 1 {
+        if state.avoids_stamps() && !request.action.is_read() && admitted.needs_w() > 1 {
             return self.quorums.finish(origin, without_peers(&admitted, state), state);
         }
         let job = Job { origin, admitted };
@@ -272,8 +272,7 @@ pub(super) fn route_in_slot(
 ) -> Route {
     let mut facts = route_facts::within_slot(request, admitted, state);
     // A node forwards an update only if it has found no leader. But the steps may merge in its
-    // older ring, and version 0.5.0 seeks no leader for a single copy. Nor does a region without
-    // copies.
+    // older ring, and a region without copies seeks no leader.
     if let Origin::Forwarded(from, _) = *origin
         && request.action.is_serialised()
         && state.peers.record_of(from) >= state.regions.regrouped_in

@@ -146,8 +146,7 @@ pub(super) fn revised(
             || becomes_large(state))
     {
         let before = held.and_then(Header::large).filter(|_| !contents.is_new());
-        let is_mergeable = state.feature_level() >= FeatureLevel::FIVE
-            && state.placement.merges_across_centres(step_key.target.namespace);
+        let is_mergeable = state.placement.merges_across_centres(step_key.target.namespace);
         return state.store.large.encode_write(
             key,
             &collection.indexed_after(contents.clone()),

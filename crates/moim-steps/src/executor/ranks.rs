@@ -11,10 +11,9 @@ use moim_state::node_state::NodeState;
 
 use super::step::StepKey;
 
-/// Whether a change of only the deadline ranks at the last change of the value. Version 0.5.0
-/// cannot read such a write.
+/// Whether a change of only the deadline ranks at the last change of the value.
 pub(super) fn marks_refreshes(state: &NodeState) -> bool {
-    state.feature_level() >= FeatureLevel::FIVE && !state.has_bug(Mutation::RefreshesAsChanges)
+    !state.has_bug(Mutation::RefreshesAsChanges)
 }
 
 /// The blind write on which a revision of `held` is based. If the key was missing, the base is

@@ -336,14 +336,12 @@ impl FencedGroup {
     }
 
     /// Whether a request must go back to its sender, because it has other voters by now, or none.
-    /// Their steps would not be isolated from this group's. Version 0.5.0 cannot take a request back.
+    /// Their steps would not be isolated from this group's.
     fn must_return(&self, attempt: &Attempt, state: &NodeState) -> bool {
-        let (sender, _) = attempt.id.origin;
         // A retry stays, because the new groups wait for it and could not recognise its other attempts.
         let leaves =
             |it| it == Voting::Merging || (it != self.id.voting() && attempt.doubt.is_none());
         voting_for(&attempt.request, state).is_some_and(leaves)
-            && state.peers.speaks(sender, FeatureLevel::FIVE.protocol())
             && state.keeps(FenceRule::ReturnRetries)
     }
 

@@ -149,15 +149,9 @@ impl FencedGroup {
         } else {
             vote.1 = None;
         }
-        let level = state.feature_level();
         let locate = |key: &[u8]| Some(state.placement.locate(self.id.namespace, key)?.data_key);
-        self.batch = state.store.write_vote(
-            self.key(META_FENCE_VOTE),
-            vote,
-            state.now.wall_ms,
-            level,
-            locate,
-        );
+        self.batch =
+            state.store.write_vote(self.key(META_FENCE_VOTE), vote, state.now.wall_ms, locate);
     }
 
     fn key(&self, kind: &[u8]) -> Bytes {

@@ -20,11 +20,6 @@ use super::Fence;
 /// because the node still does not know which requests have run.
 pub(super) const SETTLED: u64 = 1;
 
-/// Whether a node can find out that its lost votes no longer matter.
-pub(super) fn can_settle_loss(state: &NodeState) -> bool {
-    state.feature_level() >= FeatureLevel::FIVE
-}
-
 impl Fence {
     /// Whether this node has lost its votes with its disk, and does not have them back.
     pub fn has_lost_votes(&self) -> bool {
@@ -37,7 +32,6 @@ impl Fence {
         let may_answer = |&owner: &NodeId| state.can_ask(owner) || state.placement.is_gone(owner);
         ownership.is_unnamed
             || (ownership.lost_before > SETTLED
-                && can_settle_loss(state)
                 && state.placement.co_owners().iter().all(may_answer))
     }
 
@@ -47,7 +41,6 @@ impl Fence {
         let ownership = &mut self.shared.ownership;
         if ownership.lost_before <= SETTLED
             || ownership.is_unnamed
-            || !can_settle_loss(state)
             || !state.keeps(FenceRule::LossEnds)
         {
             return;

@@ -41,9 +41,7 @@ impl Lead {
         let (GroupMessage::Accept(accept), Phase::Voting(batch)) = (question, &self.phase) else {
             return None;
         };
-        if batch.step.is_none() || state.feature_level() < FeatureLevel::FIVE {
-            return None;
-        }
+        batch.step.as_ref()?;
         let entry = accept.entry.as_ref()?;
         let bytes_min = state.options.cached_value_large_bytes;
         let abridge = |StepWrite { target, stored, .. }: &StepWrite| {

@@ -12,7 +12,7 @@ use moim_state::node_state::NodeState;
 use super::Context;
 use super::group::FencedGroup;
 use super::leader::Lead;
-use super::lost_votes::{SETTLED, can_settle_loss};
+use super::lost_votes::SETTLED;
 use super::round::Phase;
 use super::voters::Voters;
 
@@ -109,7 +109,7 @@ fn may_be_forgotten(
 ) -> bool {
     let record = promises.iter().map(|it| it.1.voted.ballot.record).fold(SETTLED, u64::max);
     let remembers = |owner| promises.iter().any(|it| it.0 == owner && it.1.lost_before <= record);
-    let awaits_absent = can_settle_loss(state) && state.keeps(FenceRule::AbsentVoters);
+    let awaits_absent = state.keeps(FenceRule::AbsentVoters);
     let may_answer = |owner| {
         may_promise(lead, owner)
             && (state.is_linked(owner) || (awaits_absent && !state.placement.is_gone(owner)))

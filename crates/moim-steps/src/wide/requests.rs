@@ -103,8 +103,7 @@ impl Terms {
     }
 }
 
-/// The keys that a wait must name. A step finds the parts of only those keys that it reads. The leader may have adopted
-/// feature level 4 before this node.
+/// The keys that a wait must name. A step finds the parts of only those keys that it reads.
 pub(super) fn named_for_parts<'key>(
     terms: Terms,
     key: &'key Bytes,

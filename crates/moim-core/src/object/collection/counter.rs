@@ -223,8 +223,7 @@ impl Contents {
         Some(contents)
     }
 
-    /// Marks the result of [`Self::counter`] as a change of only the deadline. That needs feature
-    /// level 5. Otherwise the write counts as an increment by zero.
+    /// Marks the result of [`Self::counter`] as a change of only the deadline. Otherwise the write counts as an increment by zero.
     pub fn mark_counter_refreshed(&mut self) {
         self.change_sum(|sum| _ = sum.take_pending());
     }

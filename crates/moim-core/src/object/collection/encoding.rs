@@ -34,7 +34,7 @@ const REWRITES: [Rewrite; 3] = [Rewrite::Delete, Rewrite::Remove, Rewrite::Hide]
 /// The first byte of a refresh's rank. Other ranks start with the number of their stamps.
 const RANK_OF_REFRESH: u8 = 8;
 
-/// The flags of a writer. The second exists from feature level 5 on.
+/// The flags of a writer.
 const HAS_OWN_BASE: u8 = 1;
 const HAS_REFRESHED: u8 = 2;
 
@@ -53,7 +53,7 @@ const TAG_RECEIPT: u8 = 10;
 const TAG_RESTART: u8 = 11;
 const TAG_BLOCK: u8 = 12;
 pub(super) const TAG_HAS_SUM: u8 = 1 << 5;
-/// A refresh has written the element. This bit exists from feature level 5 on.
+/// A refresh has written the element.
 pub(super) const TAG_REFRESHED: u8 = 1 << 7;
 /// A field with a deadline of its own.
 const TAG_EXPIRING_FIELD: u8 = TAG_FIELD | 1 << 6;

@@ -7,7 +7,7 @@
 //! a *period* instead: it has seen all writes to its node's pools from the period's first to its newest time. That holds because
 //! a node writes a key in one epoch at a time, with ascending times. A period holds no element either.
 //!
-//! Pools and periods are entries of the head with reserved epochs. They are written from feature level 4 on.
+//! Pools and periods are entries of the head with reserved epochs.
 //!
 //! A head keeps an entry for up to six epochs whose elements live on, and one for each node that
 //! has written after those. In the first seconds after a lost disk, every such epoch adds an entry.

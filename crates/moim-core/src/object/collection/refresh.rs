@@ -8,7 +8,7 @@
 //! A refreshed field or counter is a new element, which a concurrent removal has not seen. The
 //! removal's receipt hides that element (see `receipt`).
 //!
-//! Refreshes are marked from feature level 5 on. An unmarked one ranks like any other write.
+//! Version 0.5.0 has stored refreshes without a mark. They rank like any other write.
 
 use super::contents::find;
 use super::element::{Body, WriteId};

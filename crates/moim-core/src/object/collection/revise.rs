@@ -54,7 +54,7 @@ pub struct Author {
 pub struct History {
     /// The write drops the records up to this time, because all owners have them.
     pub stable: Hlc,
-    /// Whether a change of only deadlines is marked as a refresh. That needs feature level 5.
+    /// Whether a change of only deadlines is marked as a refresh.
     pub marks_refreshes: bool,
 }
 

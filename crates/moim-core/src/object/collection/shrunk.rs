@@ -14,7 +14,7 @@
 //!
 //! Equal heads must have equal elements. So a merge or a write first turns the shrunk collection
 //! into an ordinary empty one, with a reserved writer that holds the deadline. That writer is named
-//! after the digest, so all replicas derive the same state. Shrunk collections need feature level 5.
+//! after the digest, so all replicas derive the same state.
 
 use std::sync::Arc;
 

@@ -102,10 +102,6 @@ fn check_namespace(
 fn check_settings(record: &ClusterRecord, policy: &Namespace) -> Result<(), String> {
     policy.check_eviction()?;
     policy.check_leases()?;
-    if policy.refresh_slack_percent > 0 && record.level < FeatureLevel::FIVE {
-        return Err("refresh_slack_percent needs feature level 5: run `moim upgrade finish` first"
-            .to_owned());
-    }
     let Copies::Within(centres) = &policy.n else { return Ok(()) };
     let members = wanted_members(record);
     let is_empty = |centre: &&String| members.iter().all(|member| member.dc != **centre);

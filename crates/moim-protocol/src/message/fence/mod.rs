@@ -50,12 +50,11 @@ pub enum FenceMessage {
     Unsettled(Box<Message>),
     /// A message about wide steps.
     Wide(crate::message::wide::WideMessage),
-    /// The sender has lost its votes. Only from feature level 5.
+    /// The sender has lost its votes.
     VotesLost(VoteLoss),
     /// Answers [`Self::VotesLost`] if the sender has no vote that is as old as the lost ones.
     NoEarlierVotes(VoteLoss),
     /// The sender's requests wait, because this version of the record has changed their voters.
-    /// Only from feature level 5.
     Regroups(u64),
     /// Answers [`Self::Regroups`] once the sender has finished its work with the former voters.
     Regrouped(u64),
@@ -211,7 +210,7 @@ pub struct Attempt {
     pub checks_expiry: bool,
     /// Whether all owners have declined the request once.
     pub insists: bool,
-    /// Whether the request is for a regional group. Only from feature level 5.
+    /// Whether the request is for a regional group.
     pub is_regional: bool,
 }
 
@@ -327,7 +326,7 @@ pub struct Accept {
     pub previous: Previous,
     /// The step that has made the entry. It is missing in the rounds of a takeover.
     pub check: Option<Arc<Check>>,
-    /// Set if the entry is abridged. Only from feature level 5.
+    /// Set if the entry is abridged.
     pub omissions: Option<Arc<Omissions>>,
 }
 

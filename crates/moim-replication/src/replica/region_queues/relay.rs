@@ -46,11 +46,9 @@ pub(super) fn send(
         KeyWrite { op, key: target.shared_key(), object }
     });
     let mut writes: Vec<KeyWrite> = writes.collect();
-    let is_level_five = state.feature_level() >= FeatureLevel::FIVE;
     let mut abridged = Vec::new();
     // Later items overtake an item whose relay lacks a value. So only an item of nothing but refreshes is abridged.
-    if is_level_five
-        && item.may_omit_values()
+    if item.may_omit_values()
         && let Some(objects) = writes
             .iter()
             .map(|it| refreshes::abridge(&it.object, state))
@@ -68,20 +66,12 @@ pub(super) fn send(
     let uses_margin = item.uses_margin;
     let step = AtomicWrite { namespace, fallback_for: None, uses_margin, writes, budget_ms };
     let relayed = RelayedStep { asker, pass_to, abridged, step };
-    if let Some(write) = single_write(&relayed) {
-        state.send_plain(relay, Message::Relay { op, write: Box::new(write) });
-        return bytes;
-    }
-    if is_level_five {
-        state.send_plain(relay, Message::RelayStep(Box::new(relayed)));
-        return bytes;
-    }
-    // Version 0.5.0 relays only single keys.
-    let reachable: Owners = lacking.iter().copied().filter(|&it| state.can_ask(it)).collect();
-    for &owner in &reachable {
-        state.send_plain(owner, Message::AtomicWrite(Box::new(relayed.step.clone())));
-    }
-    bytes * reachable.len() as u64
+    let message = match single_write(&relayed) {
+        Some(write) => Message::Relay { op, write: Box::new(write) },
+        None => Message::RelayStep(Box::new(relayed)),
+    };
+    state.send_plain(relay, message);
+    bytes
 }
 
 /// Returns an item as the ordinary write of one key, if it is one.

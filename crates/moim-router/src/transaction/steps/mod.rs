@@ -54,7 +54,7 @@ const LISTINGS_MAX: usize = 16;
 pub(crate) enum Division {
     /// All keys that one program may use together.
     ByScope,
-    /// The keys of one slot. Each step then fits if it did in release 3, which had no wide steps.
+    /// The keys of one slot. Each step then needs no wide step.
     BySlot,
 }
 

@@ -146,10 +146,10 @@ async fn assert_rejected(end: &End, old: &SentHello, remedy: &str) {
 }
 
 #[test]
-fn a_member_before_version_0_5_is_rejected_with_or_without_a_secret() {
+fn a_member_before_version_0_7_is_rejected_with_or_without_a_secret() {
     run(async {
         for (protocol, agreed, secret) in
-            [(0x0101, None, "s"), (0x0101, None, ""), (0x0105, Some(0), "s"), (0x0107, Some(0), "")]
+            [(0x0101, None, "s"), (0x0101, None, ""), (0x0105, Some(0), "s"), (0x0109, Some(0), "")]
         {
             let old = SentHello::new(Hello { protocol, agreed, ..hello(2, 2) });
             let a = exposed(1, secret).await;

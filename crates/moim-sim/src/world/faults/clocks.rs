@@ -4,7 +4,6 @@ use moim_state::time::SHIFT_MS_MAX;
 
 use super::Sequel;
 use crate::nemesis::Fault;
-use crate::plan::LevelPlan;
 use crate::world::World;
 use crate::world::clock::Corrected;
 
@@ -37,7 +36,7 @@ impl World {
 
     /// Whether one wrong clock is a single fault that the nodes must hide.
     pub(in crate::world) fn corrects_clocks(&self) -> bool {
-        self.plan.level == LevelPlan::Latest && self.plan.servers() >= 3
+        self.plan.servers() >= 3
     }
 
     /// Sometimes makes a clock wrong before the first start.

@@ -6,7 +6,6 @@ use moim_node::Node;
 use moim_protocol::Input;
 
 use super::Sequel;
-use crate::plan::{LevelPlan, Workload};
 use crate::world::World;
 use crate::world::server::{Doom, Server};
 
@@ -239,7 +238,7 @@ impl World {
     }
 
     /// A majority of the members must keep its votes if the ring, the level or a cache's policy changes. The same holds before the final disaster,
-    /// which starts from a cluster that can still decide. Below level 5, only an operator can return the votes of a majority.
+    /// which starts from a cluster that can still decide.
     fn disks_lost_max(&self) -> usize {
         let tolerated = usize::from(self.plan.disks_lost_max());
         // A group must keep a majority of its votes, even if it has only three owners.
@@ -247,9 +246,7 @@ impl World {
         let needs_votes = self.plan.spares > 0
             || self.plan.ends_in_recovery
             || self.plan.groups.is_some()
-            || self.plan.level.is_upgrade()
-            || (self.plan.level != LevelPlan::Latest
-                && (self.plan.servers() > 2 || self.plan.workload == Workload::Cache));
+            || self.plan.level.is_upgrade();
         if needs_votes { tolerated.min((self.plan.servers() - 1) / 2) } else { tolerated }
     }
 

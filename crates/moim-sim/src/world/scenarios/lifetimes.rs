@@ -302,20 +302,6 @@ fn a_swap_moves_a_lifetime_with_its_keys_and_a_flush_begins_a_new_one() {
 }
 
 #[test]
-fn a_limit_bounds_no_tombstone_before_level_five() {
-    let world =
-        &mut founded_plainly(&Settings { level: Some(LevelPlan::Upgrade), ..calm(1, None) }, 3, 0);
-    let keys = world.write_old_values(0, &["0"]);
-    set(world, &["0"], &[SHORT]);
-    create(world, "new", SHORT);
-    assert!(!is_confirmed(world, "new"));
-    assert_eq!(returned_after_outage(world, keys), [""; 0]);
-    assert!(world.raise_level());
-    assert!(poll(world, CONFIRMED_US / SECOND_US, |it| is_confirmed(it, "new")));
-    assert!(bounds_tombstones(world, "new"));
-}
-
-#[test]
 #[ignore = "slow"]
 fn the_act_passes_and_notices_an_unconfirmed_limit() {
     let play = |seed, without| three(without).play_lifetimes(Random::new(seed));

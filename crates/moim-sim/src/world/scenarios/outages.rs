@@ -141,14 +141,6 @@ fn a_clock_that_is_a_day_ahead_shrinks_no_live_collection() {
 }
 
 #[test]
-fn no_collection_shrinks_before_level_five() {
-    let settings = Settings { level: Some(LevelPlan::Four), ..calm(1, None) };
-    let world = &mut founded_plainly(&settings, 3, 0);
-    assert_eq!(play_cut(world, 2), Ok(()));
-    assert!(!world.tally.contains_key("collections shrunk"));
-}
-
-#[test]
 fn a_refresh_that_a_crash_interrupts_keeps_all_elements_or_none() {
     let world = &mut three(None);
     let keys = 0..24;

@@ -198,13 +198,10 @@ fn a_refresh_on_the_other_side_of_a_split_undoes_no_change() {
 
 #[test]
 fn an_unmarked_refresh_undoes_an_earlier_change() {
-    let at_level_four = Settings { level: Some(LevelPlan::Four), ..calm() };
     let mutated = Settings { mutation: Some(Mutation::RefreshesAsChanges), ..calm() };
-    for settings in [mutated, at_level_four] {
-        let undone = undone(founded_from(settings), cut_off_one_owner, &TYPES[..3]);
-        for create in ["set K old", "set K 5", "incrby K 5"] {
-            assert!(undone.contains(&format!("{create}, getdel K, expire K 999")), "{undone:?}");
-        }
+    let undone = undone(founded_from(mutated), cut_off_one_owner, &TYPES[..3]);
+    for create in ["set K old", "set K 5", "incrby K 5"] {
+        assert!(undone.contains(&format!("{create}, getdel K, expire K 999")), "{undone:?}");
     }
 }
 

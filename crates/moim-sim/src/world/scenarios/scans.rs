@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use moim_commands::{FORMER_CURSORS, Reply};
+use moim_commands::Reply;
 use moim_core::NamespaceId;
 use moim_protocol::message::{Message, OverviewMessage};
 use moim_protocol::rule::Safeguard;
@@ -223,37 +223,15 @@ fn scans_are_exact_through_a_join_and_a_crash() {
     }
 }
 
-/// Fails the test if a node sends a request that version 0.6.0 does not know.
-fn only_old_requests(message: &Message) -> u64 {
-    if let Message::Overview(OverviewMessage::Keys { range, .. }) = message {
-        assert!(range.further.is_empty() && range.prefix.is_empty(), "{range:?}");
-    }
-    0
-}
-
 #[test]
-fn scans_are_exact_below_level_6_and_while_the_level_is_raised() {
-    let mut stage =
-        Stage::new(&Settings { level: Some(LevelPlan::Upgrade), ..calm(1, None) }, 3, 0);
+fn scripts_and_connections_continue_each_others_scans() {
+    let mut stage = Stage::new(&calm(1, None), 3, 0);
     assert!(poll(&mut stage.world, 60, World::is_ready));
-    stage.world.network.delay_by(only_old_requests);
     // A script gets pages only if over 6,000 keys match.
     let keys: Vec<_> = (0..6_100).map(|it| format!("key:{it}")).collect();
     let lines = keys.chunks(100).map(|it| format!("mset {} v", it.join(" v ")));
     stage.call_all(&lines.collect::<Vec<_>>());
     stage.live.extend(keys);
-    assert!(stage.is_exact(Scan::new("scan @ match key:* count 500"), |_, _| {}));
-    let mut scans = [Scan::new("scan @ match key:* count 500"), Scan::of_script()];
-    assert!(scans.iter_mut().all(|scan| scan.read_page(&mut stage.world, 0)));
-    assert!(FORMER_CURSORS.contains(&scans[1].cursor));
-
-    stage.world.network.delay_by(|_| 0);
-    assert!(stage.world.raise_level());
-    for scan in scans {
-        assert!(stage.is_exact(scan, |_, _| {}));
-    }
-
-    // Scripts and connections now continue each other's scans without a new start.
     let mut scan = Scan::of_script();
     let commands = [scan.command, "scan @ match key:* count 20", scan.command];
     let mut listed = 0;
@@ -270,20 +248,18 @@ fn scans_are_exact_below_level_6_and_while_the_level_is_raised() {
 
 #[test]
 fn a_hundred_listings_wait_for_their_turn() {
-    for level in [LevelPlan::Four, LevelPlan::Latest] {
-        let mut stage = Stage::new(&Settings { level: Some(level), ..calm(1, None) }, 3, 0);
-        stage.write(0..KEYS);
-        let world = &mut stage.world;
-        world.servers.iter_mut().for_each(|it| it.list_slow_us = 20_000);
-        let connect = |at: usize| world.connect(at % 3, NamespaceId(0)).unwrap();
-        let connections: Vec<_> = (0..100).map(connect).collect();
-        for connection in &connections {
-            world.send_commands(connection, &["keys key:199"]);
-        }
-        for connection in connections {
-            assert!(world.run_until(60 * SECOND_US, |_| connection.is_readable()));
-            let reply = Reply::Array(vec![Reply::word("key:199")]);
-            assert_eq!(connection.receive(), Some(crate::world::routers::Received::Reply(reply)));
-        }
+    let mut stage = Stage::new(&calm(1, None), 3, 0);
+    stage.write(0..KEYS);
+    let world = &mut stage.world;
+    world.servers.iter_mut().for_each(|it| it.list_slow_us = 20_000);
+    let connect = |at: usize| world.connect(at % 3, NamespaceId(0)).unwrap();
+    let connections: Vec<_> = (0..100).map(connect).collect();
+    for connection in &connections {
+        world.send_commands(connection, &["keys key:199"]);
+    }
+    for connection in connections {
+        assert!(world.run_until(60 * SECOND_US, |_| connection.is_readable()));
+        let reply = Reply::Array(vec![Reply::word("key:199")]);
+        assert_eq!(connection.receive(), Some(crate::world::routers::Received::Reply(reply)));
     }
 }

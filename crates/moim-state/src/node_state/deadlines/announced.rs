@@ -1,5 +1,5 @@
 //! Shares with the other owners which expiries have been announced, so that each is announced at
-//! least once. This needs feature level 5.
+//! least once.
 //!
 //! Every owner keeps a due row until it knows that the key has been examined. So the next examiner
 //! continues where the last one has stopped. An owner learns that in one of three ways:
@@ -148,9 +148,7 @@ impl Announced {
 impl NodeState {
     /// Whether the owners of a namespace report its handled rows to each other.
     pub(super) fn shares_expiries(&self, namespace: NamespaceId) -> bool {
-        self.announces_expiry_in(namespace)
-            && self.feature_level() >= FeatureLevel::FIVE
-            && self.keeps(Safeguard::SharedExpiries)
+        self.announces_expiry_in(namespace) && self.keeps(Safeguard::SharedExpiries)
     }
 
     /// Records that the ring in force has changed.
@@ -218,10 +216,9 @@ impl NodeState {
         announced.memory.trim(mono_ms);
         announced.peers.retain(|_, peer| mono_ms < peer.heard_mono_ms + VALID_MS);
         let mut before = std::mem::take(&mut announced.unsent);
-        let is_on = self.record().is_some_and(|record| {
-            record.level >= FeatureLevel::FIVE
-                && record.events.values().any(|&classes| announces_expiry(classes))
-        });
+        let is_on = self
+            .record()
+            .is_some_and(|record| record.events.values().any(|&classes| announces_expiry(classes)));
         if !is_on {
             return;
         }

@@ -53,7 +53,7 @@ const PAUSE_MS: u64 = 250;
 /// The pause between two pages of the scan, in milliseconds.
 const SCAN_PAUSE_MS: u64 = 2;
 
-/// Below feature level 5, a value that arrives more than this many milliseconds after its deadline
+/// Unless the owners share their expiries, a value that arrives more than this many milliseconds after its deadline
 /// counts as a repair, and is not announced.
 const ARRIVAL_DELAY_MS_MAX: u64 = 1_000;
 

@@ -190,7 +190,7 @@ impl Batch {
     pub(super) fn serve(&mut self, wants: Wants, cx: &mut Context<'_>) {
         self.needs_entry = wants.entry;
         if wants.sweep {
-            self.clock = Hlc::from_millis(cx.state.leader_time_ms());
+            self.clock = Hlc::from_millis(cx.state.now.wall_ms);
             self.begin_sweep(cx);
         }
     }

@@ -4,7 +4,7 @@
 //! only to exactly that state. The delta of a [rename](super::super::rename) applies to a state of the old key.
 //!
 //! A *mergeable* delta also has the earlier head, and names the removed elements. It applies to
-//! every copy that has seen the earlier state (see `changes`). It is written from feature level 5 on.
+//! every copy that has seen the earlier state (see `changes`).
 
 use std::ops::Range;
 

@@ -94,7 +94,7 @@ impl Pager {
         Arc::new(Self { source, shape, loaded_bytes: 0.into(), jobs, has_edits: false.into() })
     }
 
-    /// Lets later changes be stored as edits, which needs feature level 6.
+    /// Lets later changes be stored as edits.
     pub fn allow_edits(&self) {
         self.has_edits.store(true, Relaxed);
     }

@@ -10,7 +10,7 @@
 //! so only the page's own node tells which rows are in use.
 //!
 //! An edit never changes the last element of its page, nor a key that has several elements. So the
-//! page's entry stays valid without a read. Edits are written from feature level 6 on.
+//! page's entry stays valid without a read.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 //!
 //! The entry of a leaf in a large tree has a *fingerprint* of two bytes for each name. The lowest
 //! branches collect those of their leaves and of their children's edits. Such a list stays in memory
-//! when its branch is evicted. Fingerprints are written from feature level 6 on.
+//! when its branch is evicted. The branches of version 0.6.0 have none.
 
 use bytes::Bytes;
 

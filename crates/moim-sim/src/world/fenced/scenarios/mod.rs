@@ -284,7 +284,7 @@ fn a_deposed_leader_does_not_replace_the_vote_for_an_acknowledged_step() {
 }
 
 #[test]
-fn a_step_of_level_4_that_only_its_leader_has_stored_is_finished_at_the_latest_level() {
+fn a_step_of_level_6_that_only_its_leader_has_stored_is_finished_at_the_latest_level() {
     let scenario: Scenario = |act, [a, b, c, d, _]| {
         let filter = act.lose(Kind::Chosen, between(&[a], &[b, c]));
         let look = act.begin(d, Call::Write);

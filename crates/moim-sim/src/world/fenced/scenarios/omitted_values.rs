@@ -148,7 +148,7 @@ fn a_retry_gets_the_value_that_the_stored_reply_has_omitted() {
 }
 
 #[test]
-fn entries_are_whole_below_level_5() {
+fn the_entry_of_a_refresh_is_abridged() {
     let scenario: Scenario = |act, [a, ..]| {
         act.save(a, STRING, "n");
         act.world.network.delay_by(|message| match message {
@@ -159,6 +159,5 @@ fn entries_are_whole_below_level_5() {
         });
         act.refreshes_at_once(a)
     };
-    let is_whole = |level| play_on(with_large_cache, scenario, level, 1, None).is_ok();
-    assert_eq!([LevelPlan::Four, LevelPlan::Latest].map(is_whole), [true, false]);
+    assert!(play_on(with_large_cache, scenario, LevelPlan::Latest, 1, None).is_err());
 }

@@ -8,8 +8,8 @@ use moim_protocol::pubsub::{ChannelEvent, Kind, SubscriberId};
 use moim_protocol::rule::Safeguard;
 
 use super::{
-    Act, Call, LevelPlan, MS, NOTICE_US, PATIENCE_US, Scenario, World, check, check_at,
-    check_mutations, check_safeguard, play_on,
+    Act, Call, LevelPlan, MS, NOTICE_US, PATIENCE_US, Scenario, World, check, check_mutations,
+    check_safeguard, play_on,
 };
 
 /// A step of healthy owners takes less than this many microseconds.
@@ -58,7 +58,6 @@ fn the_clients_of_healthy_nodes_get_the_speed_of_the_healthy_owners() {
     check_safeguard(hands_over::<100>, Safeguard::SlowDiskYields);
     check(hands_over::<300>, &[]);
     check(hands_over::<700>, &[]);
-    check_at(LevelPlan::Four, hands_over::<300>, &[]);
 }
 
 #[test]
