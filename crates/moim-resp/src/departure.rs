@@ -3,7 +3,7 @@
 //! The node redirects its own slots only after its peers have heard of the stop. Until then, a peer
 //! could redirect the client back.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use moim_core::NodeId;
 use moim_protocol::status::MemberState;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use moim_core::NodeId;
 use moim_core::quorum::COPIES_MAX;
 use moim_core::ring::Ring;
-use moim_protocol::membership::{ClusterRecord, FeatureLevel};
+use moim_protocol::membership::ClusterRecord;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::route::Replication;
 

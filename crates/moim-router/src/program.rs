@@ -16,7 +16,6 @@ use moim_commands::{
 };
 use moim_core::NamespaceId;
 use moim_protocol::api::Action;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::outcome::outcome_of;
 use moim_protocol::program::{Program, Watched};

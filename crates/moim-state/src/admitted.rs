@@ -46,6 +46,8 @@ pub struct AdmittedRequest {
     /// asked.
     pub pair_bytes_max: u64,
     pub deadline_mono_ms: u64,
+    /// Whether its client has left the timeout to the node.
+    pub has_default_timeout: bool,
     pub started_mono_ms: u64,
     /// When the request was admitted, in Unix milliseconds. A read sees the keys that have not expired by then.
     pub admitted_wall_ms: u64,

@@ -10,7 +10,6 @@ use moim_core::object::paged::{Allowance, Miss};
 use moim_core::object::stream::IdLane;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Intent, Outcome, ReplicaError};
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::options::Options;

@@ -10,7 +10,6 @@ use moim_commands::glob::PATTERN_BYTES_MAX;
 use moim_commands::program::Channel;
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::pubsub::{
     CensusUpdate, ChannelMessage, Kind, SURVEY_ENTRY_BYTES, Selection, Subscriptions, Survey, Topic,
 };

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::maps::VecMap;
 use moim_protocol::keyspace;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::tracking::{Notice, TrackingMessage, VersionHash};
 use moim_state::node_state::NodeState;
 use moim_state::store::{Observation, Observed};

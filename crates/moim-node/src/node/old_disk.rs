@@ -4,7 +4,7 @@
 //! that the refill or a vote is impossible, `ring_change/recovery` merges the copies.
 
 use moim_core::NodeId;
-use moim_protocol::membership::{FeatureLevel, Hello, RunMark};
+use moim_protocol::membership::{Hello, RunMark};
 use moim_protocol::message::gossip::GossipEntry;
 use moim_protocol::rule::Safeguard;
 use moim_replication::stability::Stability;

@@ -9,7 +9,6 @@
 
 use moim_core::clock::Hlc;
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::fence::FenceMessage;
 use moim_protocol::route::Voting;
 use moim_protocol::rule::RegionRule;

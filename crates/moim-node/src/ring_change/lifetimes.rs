@@ -20,9 +20,7 @@ use moim_core::maps::VecMap;
 use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::consensus::RequestKey;
-use moim_protocol::membership::{
-    ClusterRecord, FeatureLevel, Lifetime, LifetimeFinding, LifetimeReport,
-};
+use moim_protocol::membership::{ClusterRecord, Lifetime, LifetimeFinding, LifetimeReport};
 use moim_protocol::message::{MembershipMessage, Message};
 use moim_protocol::rule::Safeguard;
 use moim_state::node_state::NodeState;

@@ -26,7 +26,7 @@ use std::collections::{BTreeSet, VecDeque};
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
-use moim_protocol::membership::{ClusterRecord, FeatureLevel, recovered_version};
+use moim_protocol::membership::{ClusterRecord, recovered_version};
 use moim_protocol::message::{MembershipMessage, Message, OpId};
 use moim_protocol::recovery::{
     BlockedRefill, LOST_AFTER_MS, RecoveryMessage, RecoveryOutcome, RecoveryRefused,

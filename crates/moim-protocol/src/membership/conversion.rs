@@ -7,7 +7,7 @@
 
 use moim_core::NamespaceId;
 
-use super::{ClusterRecord, FeatureLevel};
+use super::ClusterRecord;
 use crate::namespace::{Namespace, NamespaceEntry, Namespaces, Slots};
 
 /// A request for a conversion.

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 
-use super::{ClusterRecord, FeatureLevel};
+use super::ClusterRecord;
 use crate::namespace::{Namespace, Namespaces};
 
 /// Every value of a generation expires within `longest_ms` of its timestamp, or by `older_until_ms`.

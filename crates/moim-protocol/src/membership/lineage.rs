@@ -16,7 +16,7 @@
 use moim_core::NodeId;
 use moim_core::ring::without_dominance;
 
-use super::{ClusterRecord, FeatureLevel};
+use super::ClusterRecord;
 
 /// The versions that one lineage of records can use.
 const LINEAGE_VERSIONS: u64 = 100_000_000;

@@ -3,7 +3,6 @@
 use moim_core::quorum::Level;
 use moim_core::ring::Copies;
 
-use crate::membership::FeatureLevel;
 use crate::namespace::{Conflict, Namespace};
 use crate::voting::Voting;
 

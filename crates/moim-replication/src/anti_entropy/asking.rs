@@ -5,7 +5,6 @@ use moim_core::NodeId;
 use moim_core::maps::SlabMap;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::exchange::{Answer, ExchangeQuestion, Terms};
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::{Message, OpId};
 use moim_protocol::rule::EvictionRule;
 use moim_state::node_state::{NOTHING, NodeState, Timer};

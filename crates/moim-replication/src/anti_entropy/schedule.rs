@@ -16,7 +16,6 @@ use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::DiskRoom;
 use moim_protocol::exchange::{RUN_PARTITIONS, Repair, Terms};
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::status::{ComparisonView, ExchangeReason, ExchangeView};
 use moim_state::completeness::Refill;

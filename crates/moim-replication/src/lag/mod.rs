@@ -28,7 +28,6 @@ mod region;
 
 use moim_core::NodeId;
 use moim_core::sort::CompactSort as _;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::ClockReading;
 use moim_protocol::message::regions::{LagMessage, ReceiverReport, SenderReport};

@@ -91,6 +91,7 @@ impl Quorums {
             r,
             w,
             deadline_mono_ms,
+            has_default_timeout: request.timeout_ms.is_none(),
             started_mono_ms,
             admitted_wall_ms: state.now.wall_ms,
             begun: state.clock.last(),

@@ -16,7 +16,6 @@ use moim_core::sort::CompactSort as _;
 use moim_protocol::api::{Failure, Intent, Outcome, ReplicaError};
 use moim_protocol::keyspace::key_hash;
 use moim_protocol::listing::{KeyRange, KeysPage, PagePosition};
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::{KeyEntries, Message, OpId, OverviewMessage};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::target::Target;

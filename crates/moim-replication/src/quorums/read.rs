@@ -645,6 +645,12 @@ impl Quorums {
     }
 
     pub(crate) fn read_deadline(&mut self, id: OpId, mut read: ReadOp, state: &mut NodeState) {
+        if read.is_fetching
+            && read.job.origin.is_of_client()
+            && read.job.admitted.wait_for_load(state)
+        {
+            return self.restart_read(id, Box::new(read), state);
+        }
         let next = read.next.take();
         let waited_ms = read.job.admitted.waited_ms(state.now.mono_ms);
         self.observe_late(&read, state);

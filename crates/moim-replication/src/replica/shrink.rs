@@ -25,7 +25,6 @@ use moim_core::clock::Hlc;
 use moim_core::merkle::Place;
 use moim_core::object::{Header, Object};
 use moim_core::ring::Partition;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::{Message, Shrunk};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;

@@ -72,7 +72,6 @@ use moim_core::maps::VecMap;
 use moim_core::ring::Partition;
 use moim_protocol::api::BatchId;
 use moim_protocol::keyspace;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::Message;
 use moim_protocol::options::Options;
 use moim_protocol::status::StabilityView;

@@ -12,7 +12,6 @@ use moim_core::object::{Collection, Context, Draft, Version};
 use moim_protocol::api::{Action, Expiry};
 use moim_protocol::program::{Program, Watched};
 use moim_protocol::route::Reason;
-use moim_protocol::update::{self, Condition, Update};
 use moim_protocol::{Outcome, Request};
 
 use crate::answer::{mismatch, single};

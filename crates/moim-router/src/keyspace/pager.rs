@@ -13,7 +13,6 @@ use moim_core::ring::Partition;
 use moim_protocol::api::{Action, Failure};
 use moim_protocol::keyspace::key_hash;
 use moim_protocol::listing::{KeyRange, KeysPage, PAGE_KEYS_MAX, PAGE_KEYS_MIN, PagePosition};
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::{Outcome, Request};
 
 use super::counts;

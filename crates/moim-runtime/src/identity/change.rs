@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use moim_api::document::SECRET_BYTES_MIN;
 use moim_protocol::api::{Failure, NotReady};
-use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel, UserChange, UserEntry};
+use moim_protocol::membership::{Change, ClusterRecord, UserChange, UserEntry};
 use moim_protocol::{Input, NodeApi};
 use moim_router::LocalFuture;
 use tokio::time::{Instant, sleep};

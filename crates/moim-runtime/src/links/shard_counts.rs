@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::wire::{self, Greeting, ShardCount};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;

@@ -11,7 +11,6 @@ use moim_core::quorum::Level;
 use moim_core::ring::Partition;
 use moim_protocol::api::{Action, Expiry, Failure, Found, Inspection, Intent};
 use moim_protocol::listing::KeyRange;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::program::Program;
 use moim_protocol::update::Condition;

@@ -14,7 +14,7 @@ use moim_commands::events::Classes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_node::Node;
 use moim_protocol::api::{Action, Expiry, Failure};
-use moim_protocol::membership::{Change, FeatureLevel};
+use moim_protocol::membership::Change;
 use moim_protocol::program::Program;
 use moim_protocol::pubsub::{ChannelEvent, Kind, SubscriberId};
 use moim_protocol::{Input, Outcome};

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use moim_node::Node;
 use moim_protocol::Input;
 use moim_protocol::keyspace::{META_BATCH, META_CLOCK_BOUND, META_RECORD, META_VOTES};
-use moim_protocol::membership::{ClusterRecord, FeatureLevel};
+use moim_protocol::membership::ClusterRecord;
 use moim_protocol::message::Message;
 use moim_storage::Family;
 

@@ -8,7 +8,6 @@
 //! level. It therefore marks its reply, and the coordinator decides (`quorums/regional`).
 
 use moim_core::merkle::Place;
-use moim_protocol::membership::FeatureLevel;
 
 use super::Completeness;
 use crate::placement::Placement;

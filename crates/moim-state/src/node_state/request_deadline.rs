@@ -89,7 +89,7 @@ impl Deadline {
         self.at_ms + EXTRA_TIMEOUTS * self.timeout_ms
     }
 
-    /// For a request that a ring change has delayed.
+    /// For a request that a ring change or the load of a large collection has delayed.
     pub(super) fn for_ring_change(self) -> u64 {
         if self.has_stalled() {
             return self.at_ms;

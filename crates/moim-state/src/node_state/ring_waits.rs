@@ -62,6 +62,19 @@ impl AdmittedRequest {
         state.now.mono_ms + 2 * RETRY_MS < self.deadline_mono_ms
     }
 
+    /// Gives a whole further timeout to a request that has not run, because a large collection was still being loaded or
+    /// fetched. Returns false if its client has set the timeout, an owner has failed, or it has had all its time.
+    pub fn wait_for_load(&mut self, state: &NodeState) -> bool {
+        let deadline_ms = self.deadline(state).for_ring_change();
+        let waits = self.has_default_timeout
+            && deadline_ms >= state.now.mono_ms + u64::from(state.options.request_timeout_ms)
+            && state.may_wait_for_ring(self);
+        if waits {
+            self.deadline_mono_ms = deadline_ms;
+        }
+        waits
+    }
+
     /// Moves the deadline of a request that a ring change has delayed, unless its client has set the
     /// timeout. Returns whether there is time for a retry.
     pub fn wait_for_ring(&mut self, is_patient: bool, state: &NodeState) -> bool {

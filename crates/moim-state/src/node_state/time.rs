@@ -7,7 +7,6 @@ use moim_core::maps::{VecMap, VecSet};
 use moim_core::sort::CompactSort as _;
 use moim_core::{MachineId, NodeId};
 use moim_protocol::api::Now;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::Message;
 use moim_protocol::message::clock::ClockMessage;
 use moim_protocol::rule::Safeguard;

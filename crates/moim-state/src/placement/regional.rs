@@ -10,7 +10,7 @@ use moim_core::hidden::Region;
 use moim_core::merkle::Place;
 use moim_core::ring::Partition;
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::membership::{ClusterRecord, FeatureLevel};
+use moim_protocol::membership::ClusterRecord;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::route::{Replication, Voting};
 

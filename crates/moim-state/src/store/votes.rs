@@ -8,7 +8,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use moim_core::object::{Header, expiry_of};
 use moim_protocol::api::BatchId;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::fence::{Entry, EntryWrite, RoundId, StepWrite};
 use moim_protocol::stored_vote::{self, Loan, split_string};
 use moim_storage::{Family, Write};

@@ -9,7 +9,6 @@ use moim_core::NodeId;
 use moim_core::quorum::Level;
 use moim_protocol::api::{Failure, Intent, NotReady, Outcome, ReplicaError, Request};
 use moim_protocol::consensus::RequestKey;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, Doubt};
 use moim_protocol::route::{Reason, Refusal, Voting, choose};
@@ -589,7 +588,11 @@ impl Delivery {
         failure: Failure,
         state: &mut NodeState,
     ) {
-        if !op.waits_for_ring(Some(&failure), state) {
+        let awaits_load = matches!(&failure, Failure::Unavailable { intent: Intent::Read, missing, .. }
+            if missing.iter().any(|(_, why)| *why == ReplicaError::CatchUp));
+        let is_retried = op.waits_for_ring(Some(&failure), state)
+            || (awaits_load && op.job.admitted.wait_for_load(state));
+        if !is_retried {
             return self.fail_attempts(*op, Outcome::Failed(failure), state);
         }
         if matches!(failure, Failure::Timeout { .. }) {

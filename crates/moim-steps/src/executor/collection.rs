@@ -9,7 +9,6 @@ use moim_core::object::{
     Amount, Author, Collection, Contents, Header, History, Increment, Increments, ItemMeta, Kind,
     Object, Stamp,
 };
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::mutations::collections::revised_wrongly;
 use moim_protocol::stored::StoredObject;

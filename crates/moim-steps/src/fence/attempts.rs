@@ -8,7 +8,6 @@ use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_protocol::api::{DiskRoom, Failure, Intent, NotReady, Outcome, Queue, ReplicaError};
 use moim_protocol::consensus::RequestKey;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
 use moim_protocol::route::Voting;

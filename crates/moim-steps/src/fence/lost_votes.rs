@@ -8,7 +8,6 @@
 //! has said no, all those entries are finished or replaced, and the node counts like any other.
 
 use moim_core::NodeId;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::Message;
 use moim_protocol::message::fence::{FenceMessage, VoteLoss};
 use moim_protocol::rule::FenceRule;

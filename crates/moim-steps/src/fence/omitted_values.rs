@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::NodeId;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::fence::{Accept, Entry, EntryWrite, GroupMessage, RoundId, StepWrite};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use moim_core::ring::{Copies, MEMBERS_MAX};
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel, SHARED_WEIGHT};
+use moim_protocol::membership::{Change, ClusterRecord, SHARED_WEIGHT};
 use moim_protocol::namespace::{Namespace, Namespaces, Slots};
 
 use super::{is_leaving, namespace, wanted_members};

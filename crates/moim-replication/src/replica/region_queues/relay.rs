@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::regions::RelayedStep;
 use moim_protocol::message::{AtomicWrite, KeyWrite, Message, OpId, RelayedWrite};
 use moim_protocol::stored::StoredObject;

@@ -12,7 +12,7 @@ use moim_protocol::rule::Safeguard;
 use moim_storage::Family;
 
 use super::{SECOND_US, poll, wait};
-use crate::plan::{LevelPlan, Plan, Settings, Workload};
+use crate::plan::{Plan, Settings, Workload};
 use crate::profile::Profile;
 use crate::random::Random;
 use crate::world::lifetimes::{CONFIRMED_US, OUTAGE_US, Written};

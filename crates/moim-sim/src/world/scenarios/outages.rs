@@ -12,7 +12,7 @@ use moim_storage::Family;
 use super::lifetimes::{calm, founded_plainly, three};
 use super::{SECOND_US, founded_from, founded_in_shards, poll, wait};
 use crate::check::Property;
-use crate::plan::{LevelPlan, Settings};
+use crate::plan::Settings;
 use crate::profile::Profile;
 use crate::world::outage::{SHARED_US, SHRUNK_US};
 use crate::world::{SLOPPY, World};

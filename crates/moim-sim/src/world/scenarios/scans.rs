@@ -10,7 +10,7 @@ use moim_protocol::rule::Safeguard;
 
 use super::lifetimes::{calm, founded_plainly};
 use super::{SECOND_US, poll, wait};
-use crate::plan::{LevelPlan, Settings};
+use crate::plan::Settings;
 use crate::world::World;
 use crate::world::kinds::Kind;
 use crate::world::routers::is_failure;

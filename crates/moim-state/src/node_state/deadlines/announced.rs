@@ -19,7 +19,6 @@ use bytes::Bytes;
 use moim_core::maps::{SlabMap, VecMap};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::keyspace;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::Message;
 use moim_protocol::pubsub::{ChannelMessage, ExpiryReport};
 use moim_protocol::rule::Safeguard;
