@@ -140,8 +140,16 @@ impl Memory {
 pub(super) fn check(server: &NodeConfig) -> Result<(), ConfigError> {
     let least = MEMORY_BYTES_MIN * u64::from(server.shards);
     if server.memory_bytes < least {
-        let least = format!("must be at least {least}");
-        return Err(ConfigError::new("node.memory_bytes", least));
+        let reason = match server.shards {
+            1 => String::new(),
+            shards => {
+                format!(", because each of this server's {shards} shards needs {MEMORY_BYTES_MIN}")
+            }
+        };
+        return Err(ConfigError::new(
+            "node.memory_bytes",
+            format!("must be at least {least}{reason}"),
+        ));
     }
     let node = &server.of_shard(0);
     let set =
@@ -239,7 +247,9 @@ mod tests {
             change(&mut node);
             check(&node).unwrap_err().to_string()
         };
-        assert!(refused(|node| node.memory_bytes = 1).contains("at least 67108864"));
+        assert!(refused(|node| node.memory_bytes = 1).ends_with("at least 67108864"));
+        let sharded = refused(|node| (node.memory_bytes, node.shards) = (200 << 20, 4));
+        assert!(sharded.contains("268435456, because each of this server's 4 shards"), "{sharded}");
         assert!(refused(|node| node.cache_bytes = 1 << 30).contains("set it to 1227133521"));
         assert!(refused(|node| node.tasks_bytes_max = u64::MAX).contains("too little"));
         assert!(refused(|node| node.memtable_bytes = 1 << 29).contains("three times"));

@@ -38,7 +38,7 @@ use moim_core::quorum::Level;
 use moim_core::ring::{Copies, PartitionCount};
 use moim_protocol::options::Options;
 pub use moim_router::PipelineOrder;
-use toml::{Table, Value};
+use toml::Value;
 
 pub use self::cluster_file::{format_settings, parse_settings};
 pub use self::environment::{PASSWORD_VARIABLES, process_environment};
@@ -53,7 +53,7 @@ pub use self::setting::{DurabilityKind, EngineKind, OptionalAddress, PlainPortMo
 pub use self::shards::offered_shards;
 pub use self::size_limit::SizeLimit;
 pub use self::size_limit::parse_size;
-pub use self::text_file::{hidden_characters, read_password, read_text};
+pub use self::text_file::{hidden_characters, parse_toml, read_password, read_text};
 pub use self::tls::TlsSetting;
 pub use crate::allowance::Allowance;
 
@@ -450,7 +450,7 @@ impl Config {
 
     /// Applies the settings of a TOML file.
     fn read_toml(&mut self, text: &str) -> Result<(), String> {
-        let tables: Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
+        let tables = parse_toml(text)?;
         for (table, entries) in &tables {
             let known = keys::TABLES.contains(&table.as_str());
             let Some(entries) = entries.as_table().filter(|_| known) else {

@@ -25,13 +25,34 @@ pub fn read_password(path: &Path) -> Result<String, String> {
     password.map_err(|what| format!("{}: {what}", path.display()))
 }
 
+/// Parses TOML. An error names an invisible character in its line, because the line looks correct.
+pub fn parse_toml(text: &str) -> Result<toml::Table, String> {
+    text.parse().map_err(|error: toml::de::Error| {
+        let before = error.span().and_then(|span| text.get(..span.start));
+        let line = before.and_then(|before| text.lines().nth(before.matches('\n').count()));
+        let mut letters = line.unwrap_or_default().chars().zip(1_usize..);
+        let Some((letter, column)) = letters.find(|&(it, _)| !it.is_ascii() && is_invisible(it))
+        else {
+            return error.to_string();
+        };
+        let name = if letter == '\u{a0}' { "a no-break space" } else { "an invisible character" };
+        let code = u32::from(letter);
+        format!(
+            "{error}column {column} has {name} (U+{code:04X}): delete it, or type a plain space"
+        )
+    })
+}
+
+/// Whether people cannot see a character, or mistake it for a plain space. Text from a web page often has such characters.
+fn is_invisible(letter: char) -> bool {
+    letter.is_control()
+        || (letter.is_whitespace() && letter != ' ')
+        || matches!(letter, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+}
+
 /// Describes characters in a secret that people do not see and rarely intend. They stay part of the
 /// secret, because clients and other nodes may already use it as it is.
 pub fn hidden_characters(secret: &str) -> Option<String> {
-    // Zero-width characters, a byte-order mark and a no-break space, as pasted from a web page.
-    let is_invisible = |letter: char| {
-        letter.is_control() || matches!(letter, '\u{a0}' | '\u{200b}'..='\u{200f}' | '\u{feff}')
-    };
     let found = match () {
         () if secret.contains(['\r', '\n']) => "contains a line break",
         () if secret.ends_with(char::is_whitespace) => "ends with a space or tab",
@@ -143,6 +164,21 @@ mod tests {
             assert!(!hidden_characters(secret).unwrap().contains("s3"), "{secret:?}");
         }
         assert_eq!(["", "two words", "비밀"].map(hidden_characters), [None, None, None]);
+    }
+
+    #[test]
+    fn a_toml_error_names_an_invisible_character_in_its_line() {
+        for (line, named) in [
+            ("zone\u{a0}= 'a'", "\ncolumn 5 has a no-break space (U+00A0)"),
+            ("zone =\u{a0}'a'", "\ncolumn 7 has a no-break space (U+00A0)"),
+            ("zone = 'a'\u{3000}", "\ncolumn 11 has an invisible character (U+3000)"),
+            ("\u{200b}zone = 'a'", "\ncolumn 1 has an invisible character (U+200B)"),
+        ] {
+            let error = parse_toml(&format!("[node]\n{line}\ndc = 'b'\n")).unwrap_err();
+            assert!(error.contains(named), "{error}");
+        }
+        let elsewhere = parse_toml("# a\u{a0}b\n\tzone = 서울\n").unwrap_err();
+        assert!(!elsewhere.contains("U+"), "{elsewhere}");
     }
 
     #[test]

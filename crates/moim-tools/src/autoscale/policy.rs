@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use moim_runtime::config::read_text;
+use moim_runtime::config::{parse_toml, read_text};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
@@ -148,7 +148,7 @@ impl Policy {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let said: Table = text.parse().map_err(|error: toml::de::Error| error.to_string())?;
+        let said = parse_toml(text)?;
         let mut all = Self::default().table();
         for (name, value) in said {
             let Some(default) = all.get(&name) else { return Err(unknown(&name)) };
