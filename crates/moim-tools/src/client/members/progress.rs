@@ -26,10 +26,10 @@ pub(crate) fn amount(plan: &RingPlan) -> String {
         None if members_before == members_after => String::new(),
         None => format!(" ({members_before} members, then {members_after})"),
     };
-    format!(
-        "{copies_moved} of {copies} copies of partitions, about {}{detail}",
-        print::bytes(*bytes)
-    )
+    // The estimate is also 0 for data that the servers have not measured yet.
+    let size =
+        if *bytes == 0 { String::new() } else { format!(", about {}", print::bytes(*bytes)) };
+    format!("{copies_moved} of {copies} copies of partitions{size}{detail}")
 }
 
 /// Describes the progress of a change in one line, followed by the reason if it waits.
@@ -81,6 +81,14 @@ mod tests {
     use moim_api::document::MovingNode;
 
     use super::*;
+
+    #[test]
+    fn an_unknown_size_is_left_out() {
+        let mut plan = RingPlan { copies_moved: 2, copies: 8, ..RingPlan::default() };
+        assert_eq!(amount(&plan), "2 of 8 copies of partitions");
+        plan.bytes = 2_048;
+        assert_eq!(amount(&plan), "2 of 8 copies of partitions, about 2.0 KiB");
+    }
 
     #[test]
     fn progress_says_what_it_waits_for() {
