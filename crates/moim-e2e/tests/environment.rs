@@ -1,8 +1,9 @@
 //! Input from a server's surroundings: files as editors save them, load balancers' health checks,
-//! container memory limits, and large values.
+//! limits on memory and open files, and large values.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -30,6 +31,34 @@ fn files_with_byte_order_marks_and_windows_line_ends_are_read() -> Result<()> {
         cluster.call(1, &["AUTH", "s3cret"])?;
         cluster.kill(&[1])?;
     }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn leaked_connections_on_all_ports_leave_descriptors_for_files() -> Result<()> {
+    needs::program("prlimit")?;
+    let cluster = Cluster::with_shards(1, 2)?;
+    cluster.configure_all(|server| {
+        server.long_timeouts();
+        server.wrapper = vec!["prlimit".to_owned(), "--nofile=512".to_owned()];
+    });
+    cluster.start_founders()?;
+    let (mut client, at) = (cluster.redis(1)?, cluster.addresses(1));
+    client.expect(&["SET", "key", "before"])?;
+    let mut leaked = Vec::new();
+    for (port, count) in [(at.redis, 400), (at.http, 120), (at.peer, 150)] {
+        for _ in 0..count {
+            leaked.push(TcpStream::connect(port)?);
+        }
+    }
+    // A port accepts its connections in order, and a server closes those that it does not serve.
+    for last in [399, 519, 669] {
+        drop(leaked[last].read_to_end(&mut Vec::new()));
+    }
+    client.expect(&["SET", "key", "after"])?;
+    let log = cluster.log(1);
+    ensure!(!log.contains("Too many open files"), "{log}");
     Ok(())
 }
 

@@ -139,7 +139,7 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
     let (is_answering, is_reclaimable) = (Cell::new(false), Cell::new(false));
     let service = service_fn(|mut request: Request<Incoming>| {
         if request.headers().contains_key(DEADLINE_HEADER)
-            && let Ok(presence) = Presence::of(&stream.get())
+            && let Some(presence) = Presence::of(&stream.get())
         {
             request.extensions_mut().insert(presence);
         }

@@ -1,11 +1,11 @@
 //! Tells a request whether its client is still connected.
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
-use moim_runtime::net::{Stream, liveness};
+use moim_runtime::net::{Protocol, Stream, leaves_descriptors, liveness};
 
 use super::problem::{Kind, Refusal};
 
@@ -19,9 +19,10 @@ pub(super) fn check_not_abandoned() -> Result<(), Refusal> {
 pub(super) struct Presence(Arc<TcpStream>);
 
 impl Presence {
-    /// Fails if the process has no free file descriptor.
-    pub(super) fn of(stream: &Stream) -> io::Result<Self> {
-        Ok(Self(Arc::new(stream.socket().as_fd().try_clone_to_owned()?.into())))
+    /// Returns `None` if the process has no file descriptor to spare.
+    pub(super) fn of(stream: &Stream) -> Option<Self> {
+        let second = stream.socket().as_fd().try_clone_to_owned().ok()?;
+        leaves_descriptors(&second, Protocol::Http).then(|| Self(Arc::new(second.into())))
     }
 
     /// Whether the client has closed its connection. The request's body must have been read.

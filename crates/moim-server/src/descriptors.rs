@@ -3,10 +3,14 @@
 //! A connection can wait for a free descriptor, but the commit log cannot: if it fails to open a
 //! file, the node treats its disk as failed and stops. Clients therefore never get the last
 //! descriptors.
+//!
+//! The connection limits leave room for files and peers. But a socket is also open while it waits for
+//! its rejection, its shard or its hello. So each port closes a new socket that has one of the last descriptors.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use moim_runtime::config::NodeConfig;
+use moim_runtime::net::limit_descriptors;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
@@ -34,6 +38,8 @@ pub(super) fn provide(node: &mut NodeConfig) {
         warn!("failed to raise the limit on open files above {}: {error}", most());
     }
     let most = most();
+    // Peers can still connect when clients have taken all that they may.
+    limit_descriptors(most - kept(most) / 2, most - kept(most) / 4);
     let wanted = (node.redis_connections_max, node.http_connections_max);
     if bound(node, most) {
         CONNECTIONS_REDUCED.store(true, Ordering::Relaxed);
@@ -109,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_never_get_the_last_descriptors() {
+    fn the_connection_limits_leave_room_for_files_and_peers() {
         assert_eq!(bounded(10_000, 1_000, 1 << 20), (10_000, 1_000));
         assert_eq!(bounded(10_000, 1_000, u64::MAX), (10_000, 1_000));
         assert_eq!(bounded(10_000, 1_000, 1_024), (698, 69));

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::Shutdown;
+use std::os::fd::AsRawFd;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,17 @@ const NO_ROOM_WAIT: Duration = Duration::from_millis(100);
 const QUEUED_MAX: usize = 2_048;
 
 static PORTS_OPENED: OnceLock<Instant> = OnceLock::new();
+
+/// The lowest descriptor that a client port may not use, and the lowest that the peer port may not use.
+static DESCRIPTOR_ENDS: OnceLock<(u64, u64)> = OnceLock::new();
+
+/// Makes the client ports and the peer port close each new socket whose descriptor has at least this number.
+///
+/// The kernel always assigns the lowest free number. So the higher descriptors stay free for files,
+/// however many ports and shards there are.
+pub fn limit_descriptors(clients_end: u64, peers_end: u64) {
+    DESCRIPTOR_ENDS.get_or_init(|| (clients_end, peers_end));
+}
 
 /// Records that the kernel accepts connections from now on, although the server has yet to start.
 pub fn note_ports_opened() {
@@ -86,7 +98,9 @@ pub async fn accept_clients(
     loop {
         let stalls = interruptions::count_stalls(Instant::now());
         for stream in std::iter::from_fn(|| take_queued(&listener)).take(QUEUED_MAX) {
-            serve(stream, since.unwrap_or_else(Instant::now));
+            if may_keep(&stream, protocol, &mut log) {
+                serve(stream, since.unwrap_or_else(Instant::now));
+            }
         }
         loop {
             let stream = tokio::select! {
@@ -128,7 +142,7 @@ async fn accept(listener: &TcpListener, protocol: Protocol, log: &mut LogLimit) 
         match listener.accept().await {
             Ok((stream, _address)) => {
                 // This fails if the client has already disconnected.
-                if stream.set_nodelay(true).is_ok() {
+                if stream.set_nodelay(true).is_ok() && may_keep(&stream, protocol, log) {
                     return stream;
                 }
             }
@@ -142,6 +156,26 @@ async fn accept(listener: &TcpListener, protocol: Protocol, log: &mut LogLimit) 
             }
         }
     }
+}
+
+/// Whether a socket of this port leaves the last descriptors free. See [`limit_descriptors`].
+pub fn leaves_descriptors(socket: &impl AsRawFd, protocol: Protocol) -> bool {
+    let Some(&(clients_end, peers_end)) = DESCRIPTOR_ENDS.get() else { return true };
+    let end = if protocol == Protocol::Peer { peers_end } else { clients_end };
+    u64::try_from(socket.as_raw_fd()).is_ok_and(|number| number < end)
+}
+
+/// Whether a new connection may stay open. Logs a warning if it may not.
+fn may_keep(stream: &TcpStream, protocol: Protocol, log: &mut LogLimit) -> bool {
+    let fits = leaves_descriptors(stream, protocol);
+    if !fits && log.admits(protocol.name(), "descriptors") {
+        warn!(
+            port = protocol.name(),
+            "closed a new connection, because the last file descriptors are reserved for data \
+             files; raise the limit on open files (ulimit -n)"
+        );
+    }
+    fits
 }
 
 fn is_clients_own(kind: ErrorKind) -> bool {

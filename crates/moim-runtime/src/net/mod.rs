@@ -36,7 +36,10 @@ mod stream;
 pub(crate) mod tests;
 mod transport;
 
-pub use self::accept::{Listener, accept_clients, accept_forever, note_ports_opened};
+pub use self::accept::{
+    Listener, accept_clients, accept_forever, leaves_descriptors, limit_descriptors,
+    note_ports_opened,
+};
 pub use self::admission::{Admission, ConnectionLimit, Rejection, Service, turn_away};
 pub use self::certificates::Certificates;
 pub(crate) use self::handshake::{HandshakeError, TLS_FIRST_BYTE};
