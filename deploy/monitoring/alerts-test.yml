@@ -519,3 +519,44 @@ tests:
             exp_annotations:
               summary: "The disk of a does not answer."
               runbook_url: docs/runbooks/alerts.md#moimdiskhangs
+  # Server a has a slow shard, b has one stall, and c is idle.
+  - interval: 1m
+    input_series:
+      - {series: 'moim_commit_groups_total{job="moim", instance="a", shard="0"}', values: 0+300x20}
+      - {series: 'moim_commit_seconds_total{job="moim", instance="a", shard="0"}', values: 0+1x4 64+60x15}
+      - {series: 'moim_commit_groups_total{job="moim", instance="a", shard="1"}', values: 0+30000x20}
+      - {series: 'moim_commit_seconds_total{job="moim", instance="a", shard="1"}', values: 0+30x20}
+      - {series: 'moim_commit_groups_total{job="moim", instance="b"}', values: 0+60x20}
+      - {series: 'moim_commit_seconds_total{job="moim", instance="b"}', values: 0+1x10 50+1x9}
+      - {series: 'moim_commit_groups_total{job="moim", instance="c"}', values: 5x20}
+      - {series: 'moim_commit_seconds_total{job="moim", instance="c"}', values: 1x20}
+    alert_rule_test:
+      - {alertname: MoimCommitsSlow, eval_time: 8m, exp_alerts: []}
+      - alertname: MoimCommitsSlow
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: moim, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The disk of a takes 100 ms or more for a commit."
+              runbook_url: docs/runbooks/alerts.md#moimcommitsslow
+  # Server b has only slow commands that block.
+  - interval: 1m
+    input_series:
+      - {series: 'moim_redis_command_seconds_bucket{job="moim", instance="a", command="set", le="0.1"}', values: 0+100x4 490+90x15}
+      - {series: 'moim_redis_command_seconds_bucket{job="moim", instance="a", command="set", le="0.5"}', values: 0+100x20}
+      - {series: 'moim_redis_command_seconds_bucket{job="moim", instance="a", command="set", le="+Inf"}', values: 0+100x20}
+      - {series: 'moim_redis_command_seconds_bucket{job="moim", instance="b", command="set", le="0.1"}', values: 0+100x20}
+      - {series: 'moim_redis_command_seconds_bucket{job="moim", instance="b", command="set", le="0.5"}', values: 0+100x20}
+      - {series: 'moim_redis_command_seconds_bucket{job="moim", instance="b", command="set", le="+Inf"}', values: 0+100x20}
+      - {series: 'moim_redis_command_seconds_bucket{job="moim", instance="b", command="blpop", le="0.1"}', values: 0x20}
+      - {series: 'moim_redis_command_seconds_bucket{job="moim", instance="b", command="blpop", le="0.5"}', values: 0+100x20}
+      - {series: 'moim_redis_command_seconds_bucket{job="moim", instance="b", command="blpop", le="+Inf"}', values: 0+100x20}
+    alert_rule_test:
+      - {alertname: MoimRequestsSlow, eval_time: 8m, exp_alerts: []}
+      - alertname: MoimRequestsSlow
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: moim, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The p99 latency of a is above 200 ms."
+              runbook_url: docs/runbooks/alerts.md#moimrequestsslow

@@ -94,6 +94,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects requests because of overload."
           runbook_url: docs/runbooks/alerts.md#moimoverloaded
+      # Blocking commands wait on purpose. Raise the limit if your commands wait for a distant data centre.
+      - alert: MoimRequestsSlow
+        expr: |
+          histogram_quantile(0.99, sum by (job, instance, le) (
+            rate(moim_redis_command_seconds_bucket{command!~"b[lrz].*|xread.*|wait.*|moim[.](lock|watch)"}[2m])
+          )) > 0.2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 latency of {{ $labels.instance }} is above 200 ms."
+          runbook_url: docs/runbooks/alerts.md#moimrequestsslow
       - alert: MoimConnectionsRejected
         expr: sum by (job, instance) (rate(moim_redis_refused_total[2m])) > 0
         for: 5m
@@ -201,6 +212,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot even delete keys, because its disk has no space left."
           runbook_url: docs/runbooks/alerts.md#moimdiskexhausted
+      - alert: MoimCommitsSlow
+        expr: max by (job, instance) (rate(moim_commit_seconds_total[2m]) / rate(moim_commit_groups_total[2m])) >= 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} takes 100 ms or more for a commit."
+          runbook_url: docs/runbooks/alerts.md#moimcommitsslow
       - alert: MoimDiskHangs
         expr: max by (job, instance) (moim_disk_wait_seconds) > 10
         labels: {severity: critical}
