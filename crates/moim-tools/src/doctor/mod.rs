@@ -99,16 +99,27 @@ fn is_healthy(findings: &[Finding]) -> bool {
     findings.iter().all(|finding| finding.severity == Severity::Note)
 }
 
+/// Counts only the causes, so one dead server is one warning however many namespaces it affects.
 fn summary(findings: &[Finding], servers: usize, answered: usize) -> String {
-    let count = |severity| findings.iter().filter(|finding| finding.severity == severity).count();
+    let count = |severity, consequence| {
+        findings
+            .iter()
+            .filter(|it| it.severity == severity && it.consequence == consequence)
+            .count()
+    };
+    let causes = [(Severity::Critical, "critical problem"), (Severity::Warning, "warning")]
+        .map(|(severity, noun)| (count(severity, false), noun));
+    let found: Vec<_> = causes
+        .iter()
+        .filter(|it| it.0 > 0)
+        .map(|(count, noun)| print::counted(count, noun))
+        .collect();
     let result = if is_healthy(findings) {
         "No problems found.".to_owned()
+    } else if count(Severity::Critical, true) > 0 {
+        format!("Found {}, with critical consequences.", found.join(" and "))
     } else {
-        let warnings = print::counted(count(Severity::Warning), "warning");
-        format!(
-            "Found {} and {warnings}.",
-            print::counted(count(Severity::Critical), "critical problem")
-        )
+        format!("Found {}.", found.join(" and "))
     };
     format!("{answered} of {} answered. {result}", print::counted(servers, "server"))
 }
@@ -133,7 +144,19 @@ mod tests {
         findings.push(Finding::warning(Check::Disk, "almost full", "free space"));
         assert!(!is_healthy(&findings));
         let text = summary(&findings, 3, 2);
-        assert_eq!(text, "2 of 3 servers answered. Found 0 critical problems and 1 warning.");
+        assert_eq!(text, "2 of 3 servers answered. Found 1 warning.");
+    }
+
+    #[test]
+    fn consequences_are_not_counted_but_critical_ones_are_mentioned() {
+        let follows = |finding| Finding { consequence: true, ..finding };
+        let mut findings = vec![Finding::warning(Check::NodeDown, "down", "start it")];
+        findings.extend(vec![follows(Finding::warning(Check::Copies, "lacking", "wait")); 4]);
+        assert!(summary(&findings, 3, 2).ends_with("Found 1 warning."));
+        findings.push(follows(Finding::critical(Check::Copies, "no copy", "wait")));
+        findings.push(Finding::critical(Check::Disk, "full", "free space"));
+        let end = "Found 1 critical problem and 1 warning, with critical consequences.";
+        assert!(summary(&findings, 3, 2).ends_with(end));
     }
 
     #[test]
