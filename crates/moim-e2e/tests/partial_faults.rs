@@ -1,13 +1,14 @@
-//! The doctor and the dashboard name a server that is slow, failing or different, and no healthy one.
+//! The doctor and the dashboard name each server that is slow, failing or different, and no healthy one.
 
 use anyhow::{Context as _, Result, ensure};
-use moim_e2e::{Cluster, Connection, LinkQuality, eventually, needs, step, wait_until};
+use moim_e2e::{Cluster, Connection, LinkQuality, Server, eventually, needs, step, wait_until};
 use serde_json::Value;
 
 /// The servers judge their delays over this many milliseconds.
 const WINDOW_MS: u64 = 20_000;
 
 /// Returns the findings that name a slow, failing or different server, as `SEVERITY CHECK SERVER`.
+/// Slow links between most servers are `warning slow most`.
 fn named(cluster: &Cluster, report: &Value) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for finding in report["findings"].as_array().context("no findings")? {
@@ -17,6 +18,8 @@ fn named(cluster: &Cluster, report: &Value) -> Result<Vec<String>> {
             && ["slow", "failing", "settings"].contains(&text("check"))
         {
             found.push(format!("{} {} {server}", text("severity"), text("check")));
+        } else if text("check") == "slow" {
+            found.push(format!("{} slow most", text("severity")));
         }
     }
     Ok(found)
@@ -57,11 +60,15 @@ fn lose_packets(cluster: &Cluster) {
 
 #[test]
 #[ignore = "long, timed"]
-fn a_server_whose_links_lose_packets_is_named_until_they_recover() -> Result<()> {
+fn links_that_lose_packets_are_reported_until_they_recover() -> Result<()> {
     let cluster = Cluster::with_proxies(3)?;
     cluster.start_founders()?;
     lose_packets(&cluster);
     await_named(&cluster, &["warning slow 3"])?;
+    step!("all links lose packets");
+    let lossy = |_, _| LinkQuality { lost_per_mille: 150, ..LinkQuality::default() };
+    cluster.network().set_quality(lossy);
+    await_named(&cluster, &["warning slow most"])?;
     cluster.network().set_quality(|_, _| LinkQuality::default());
     await_named(&cluster, &[])
 }
@@ -78,12 +85,28 @@ fn the_peers_name_a_server_of_release_6_whose_links_lose_packets() -> Result<()>
 
 #[test]
 #[ignore = "long, timed"]
-fn a_slow_disk_is_named_unless_all_disks_are_slow() -> Result<()> {
+fn one_two_and_three_slow_disks_are_named() -> Result<()> {
     let cluster = Cluster::start(3)?;
-    cluster.slow_disk(2, "commit=400ms")?;
-    await_named(&cluster, &["warning slow 2"])?;
-    cluster.slow_disks("commit=400ms")?;
-    await_named(&cluster, &[])
+    let expected = ["warning slow 1", "warning slow 2", "warning slow 3"];
+    for server in 1..=3 {
+        cluster.slow_disk(server, "commit=200ms")?;
+        await_named(&cluster, &expected[..server.into()])?;
+    }
+    eventually("`moim advise` names the three disks", || {
+        let advice = cluster.moim(&["advise"])?.successful()?.stdout;
+        ensure!(advice.matches("for a commit").count() == 3, "{advice}");
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "long, idle"]
+fn the_slow_disk_of_a_single_server_is_named() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    cluster.slow_disk(1, "commit=200ms")?;
+    let mut bench = cluster.spawn_bench(100, &["--duration", "10m", "--rate", "50"])?;
+    await_named(&cluster, &["warning slow 1"])?;
+    bench.ensure_running()
 }
 
 #[test]

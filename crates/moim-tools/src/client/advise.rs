@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use moim_api::document::{Copies, Hot, HotNode, Namespace, Nodes};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::hot;
 use super::node::Node;
@@ -45,7 +45,7 @@ pub struct Advise {
 /// One recommendation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Advice {
-    /// `key`, `weight`, `machine`, or `look` where something is not known.
+    /// `key`, `weight`, `machine`, or `look` where another command tells more.
     kind: &'static str,
     why: String,
     /// The command to run, if there is one.
@@ -59,18 +59,33 @@ struct Document {
     advice: Vec<Advice>,
 }
 
+/// The findings of `/v1/cluster`. A newer server may have checks that this program lacks, so a check is text.
+#[derive(Deserialize)]
+struct Overview {
+    findings: Vec<Finding>,
+}
+
+#[derive(Deserialize)]
+struct Finding {
+    check: String,
+    server: Option<String>,
+    problem: String,
+}
+
 impl Advise {
     /// Runs the command.
     pub fn run(self) -> Ended {
         let node = Node::choose(&self.connection)?;
         let copies = node.get::<Namespace>("/v1/namespaces/0")?.n;
-        let advice = advise(&node.get("/v1/hot")?, &node.get("/v1/nodes")?, &copies);
+        let mut advice = advise(&node.get("/v1/hot")?, &node.get("/v1/nodes")?, &copies);
+        let Overview { findings } = node.get("/v1/cluster")?;
+        advice.extend(findings.into_iter().filter_map(about_delay));
         if node.json() {
             print::json(&Document { advice })?;
             return Ok(Ending::Done);
         }
         if advice.is_empty() {
-            print::line("Nothing to do: no machine is busy, and no disk is filling up.")?;
+            print::line("Nothing to do: no machine is busy, and no disk is slow or filling up.")?;
         }
         for Advice { why, command, .. } in advice {
             print::line(&why)?;
@@ -230,6 +245,13 @@ fn about_disks(machines: &[Machine<'_>]) -> Option<Advice> {
         fullest.beside()
     );
     Some(Advice { kind: "machine", why, command: Some("moim node add".to_owned()) })
+}
+
+/// Repeats a finding about a slow disk or link. Its clients wait although no machine is busy.
+fn about_delay(Finding { check, server, problem }: Finding) -> Option<Advice> {
+    let why = server.map_or_else(String::new, |server| format!("{server}: ")) + &problem;
+    let (why, command) = (print::visible(why.as_bytes()), Some("moim doctor".to_owned()));
+    (check == "slow").then_some(Advice { kind: "look", why, command })
 }
 
 #[cfg(test)]

@@ -139,7 +139,8 @@ fn disk_room(answer: &Answer) -> Option<Finding> {
     is_near.then(|| Finding::warning(Check::Disk, problem, DISK_REMEDY))
 }
 
-/// Compares each server's clock with the median of all servers' clocks.
+/// Compares each server's clock with the median of all servers' clocks, and that median with this
+/// machine's clock. Only the second comparison notices that most servers are wrong.
 ///
 /// A finding needs a difference that is certain: the errors of both measurements are subtracted, so
 /// a slow answer never looks like a wrong clock.
@@ -168,8 +169,8 @@ pub(super) fn clocks(survey: &Survey) -> Vec<Finding> {
     }
     let skew_ms =
         measured.iter().map(|(.., settings)| settings.max_clock_skew_ms).min().unwrap_or(0);
-    if median.ahead_ms.unsigned_abs().saturating_sub(median.error_ms) > skew_ms {
-        findings.push(Finding::note(
+    if median.ahead_ms.unsigned_abs().saturating_sub(median.error_ms) > skew_ms / 2 {
+        findings.push(Finding::warning(
             Check::Clock,
             format!(
                 "The clocks of most servers are {} the clock of this machine.",

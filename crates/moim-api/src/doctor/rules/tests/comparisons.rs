@@ -1,4 +1,4 @@
-//! Findings about a server that differs from the others.
+//! Findings about slow, failing and different servers.
 
 use super::*;
 
@@ -45,10 +45,40 @@ fn a_server_with_slow_links_is_named_and_its_peers_are_not() {
 }
 
 #[test]
-fn slow_links_name_no_server_unless_the_other_links_are_faster() {
-    let cases: [fn(usize, usize) -> Option<u64>; 5] = [
+fn slow_links_stay_a_warning_when_more_servers_have_them() {
+    for servers in 2..=7 {
+        for slow in 1..=servers {
+            let mut survey = healthy(servers);
+            set_pings(&mut survey, |from, to| Some(if from.min(to) < slow { 210 } else { 70 }));
+            let expected = if 2 * slow < servers {
+                vec![(Warning, Check::Slow, "between this server and its peers"); slow]
+            } else {
+                vec![(Warning, Check::Slow, "210ms between all or most of these servers")]
+            };
+            assert_findings(&survey, &expected);
+        }
+    }
+    let mut uneven = healthy(3);
+    set_pings(&mut uneven, |from, to| Some(if from == 1 || to == 1 { 800 } else { 100 }));
+    assert_comparisons(&uneven, &[(Warning, None)]);
+}
+
+#[test]
+fn the_pings_of_a_busy_cluster_are_slow_only_with_lost_packets() {
+    let mut survey = healthy(3);
+    local(&mut survey, 2).busy_percent = Some(95);
+    set_pings(&mut survey, |_, _| Some(120));
+    assert_findings(&survey, &[]);
+    set_pings(&mut survey, |from, to| Some(if from == 1 || to == 1 { 210 } else { 120 }));
+    assert_comparisons(&survey, &[(Warning, Some("10.0.0.1:7379"))]);
+    set_pings(&mut survey, |_, _| Some(210));
+    assert_comparisons(&survey, &[(Warning, None)]);
+}
+
+#[test]
+fn short_pings_and_single_slow_links_name_no_server() {
+    let cases: [fn(usize, usize) -> Option<u64>; 4] = [
         |from, _| Some(if from == 1 { 85 } else { 8 }),
-        |from, to| Some(if from == 1 || to == 1 { 390 } else { 100 }),
         |from, to| Some(if from == 1 || to == 1 { 74 } else { 1 }),
         |from, to| Some(if from + to == 1 { 500 } else { 1 }),
         |from, _| (from == 1).then_some(500),
@@ -61,20 +91,29 @@ fn slow_links_name_no_server_unless_the_other_links_are_faster() {
 }
 
 #[test]
-fn a_disk_is_slow_only_beside_much_faster_ones() {
-    let with_commits = |commits_ms: [Option<u64>; 3]| {
-        let mut survey = healthy(3);
-        for (server, ms) in commits_ms.into_iter().enumerate() {
-            local(&mut survey, server).commit_ms = ms;
+fn each_slow_disk_is_named_however_many_there_are() {
+    let with_commits = |commits_ms: &[u64]| {
+        let mut survey = healthy(commits_ms.len());
+        for (server, &ms) in commits_ms.iter().enumerate() {
+            local(&mut survey, server).commit_ms = (ms > 0).then_some(ms);
         }
         survey
     };
-    let slow = with_commits([Some(2), None, Some(80)]);
-    assert_findings(&slow, &[(Warning, Check::Slow, "2:7379\n  The server's disk takes 80ms")]);
-    for commits_ms in [[1, 1, 24], [30, 30, 110], [1, 80, 80]] {
-        assert_findings(&with_commits(commits_ms.map(Some)), &[]);
+    let text =
+        "2:7379\n  The server's disk takes 80ms for a commit. The fastest other server takes 2ms.";
+    assert_findings(&with_commits(&[2, 0, 80]), &[(Warning, Check::Slow, text)]);
+    for (commits_ms, slow) in [
+        (&[1, 1, 24][..], 0),
+        (&[30, 30, 99], 0),
+        (&[0, 0, 80], 0),
+        (&[1, 80, 80], 2),
+        (&[1, 200, 200], 2),
+        (&[200, 200, 200], 3),
+        (&[100], 1),
+    ] {
+        let expected = vec![(Warning, Check::Slow, "for a commit"); slow];
+        assert_findings(&with_commits(commits_ms), &expected);
     }
-    assert_findings(&with_commits([None, None, Some(80)]), &[]);
 }
 
 #[test]
@@ -82,7 +121,7 @@ fn servers_are_compared_only_within_their_data_centre() {
     let mut survey = healthy(7);
     move_away(&mut survey, 4);
     set_pings(&mut survey, |from, to| match (from >= 4, to >= 4) {
-        (true, true) => Some(150),
+        (true, true) => Some(60),
         (false, false) => Some(1),
         _ => None,
     });
@@ -92,6 +131,8 @@ fn servers_are_compared_only_within_their_data_centre() {
         process(&mut survey, server).settings.insert("node.durability".into(), durability.into());
     }
     assert_comparisons(&survey, &[(Note, None)]);
+    set_pings(&mut survey, |from, to| (from >= 4 && to >= 4).then_some(150));
+    assert_comparisons(&survey, &[(Warning, None), (Note, None)]);
 }
 
 #[test]
@@ -102,7 +143,7 @@ fn a_reached_limit_on_connections_is_critical() {
 }
 
 #[test]
-fn failed_requests_name_a_server_only_if_the_others_succeed() {
+fn each_server_that_fails_many_requests_is_named() {
     let with_rates = |rates: [(f64, f64); 3]| {
         let mut survey = healthy(3);
         for (server, (reads, failures)) in rates.into_iter().enumerate() {
@@ -113,16 +154,16 @@ fn failed_requests_name_a_server_only_if_the_others_succeed() {
     };
     let mut one = with_rates([(100.0, 0.5), (100.0, 20.0), (0.0, 0.0)]);
     assert_findings(&one, &[(Warning, Check::Failing, "1:7379\n  The server has failed 20 %")]);
-    for others in [(100.0, 8.0), (0.0, 0.0)] {
-        let saturated = with_rates([others, (100.0, 20.0), others]);
-        assert_findings(&saturated, &[(Note, Check::Failing, "up to 20 %")]);
-    }
+    let all = with_rates([(100.0, 20.0), (100.0, 20.0), (0.0, 20.0)]);
+    assert_findings(&all, &[(Warning, Check::Failing, "of its requests"); 3]);
     for rare in [(100.0, 4.0), (2.0, 0.5)] {
         assert_findings(&with_rates([(100.0, 0.0), rare, (100.0, 0.0)]), &[]);
     }
     answer(&mut one, 1).status.nodes = 3;
     answer(&mut one, 1).status.nodes_up = 2;
-    assert_comparisons(&one, &[]);
+    kill(&mut one, 2);
+    let found: Vec<_> = check(&one).iter().map(|it| (it.check, it.consequence)).collect();
+    assert_eq!(found, [(Check::NodeDown, false), (Check::Failing, true)]);
 }
 
 #[test]

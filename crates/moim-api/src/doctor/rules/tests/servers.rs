@@ -69,7 +69,11 @@ fn the_clock_that_differs_from_most_is_wrong() {
         &[(Critical, Check::Clock, "10.0.0.0:7379\n  The server's clock is 1m behind")],
     );
     let all = with_clocks(&[(60_000, 1), (60_000, 1), (60_000, 1)]);
-    assert_findings(&all, &[(Note, Check::Clock, "1m ahead of the clock of this machine")]);
+    let most = (Warning, Check::Clock, "1m ahead of the clock of this machine");
+    assert_findings(&all, &[most]);
+    let two = with_clocks(&[(60_000, 1), (60_000, 1), (0, 1)]);
+    assert_findings(&two, &[(Critical, Check::Clock, "1m behind"), most]);
+    assert_findings(&with_clocks(&[(-3_000, 1)]), &[(Warning, Check::Clock, "3s behind")]);
 }
 
 #[test]

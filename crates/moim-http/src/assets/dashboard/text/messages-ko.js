@@ -309,22 +309,21 @@ export const SENTENCES = {
     "연결된 뒤에 응답이 끊긴다면 경로 전체가 서버의 MTU를 허용하는지 확인하세요.",
 
   // Slow, failing and different servers
-  "The server's disk takes {} for a commit, and those of the other servers take {}.":
-    "이 서버의 디스크는 커밋 한 번에 {0}, 다른 서버의 디스크는 {1} 걸립니다.",
+  "The server's disk takes {} for a commit.": "이 서버의 디스크는 커밋 한 번에 {0} 걸립니다.",
+  "The fastest other server takes {}.": "가장 빠른 다른 서버는 {0} 걸립니다.",
   "Check its volume, the kernel's log, and other programs that use the disk ({}).":
     "볼륨과 커널 로그, 그리고 같은 디스크를 쓰는 다른 프로그램을 확인하세요({0}).",
-  "Pings between this server and its peers often take {}, which is much longer than between the other servers.":
-    "이 서버와 다른 서버 사이의 핑이 자주 {0} 걸립니다. 다른 서버끼리보다 훨씬 느립니다.",
-  "Check its network for lost packets, its CPU, and {} for slow commands ({}).":
+  "Pings between this server and its peers often take {}.": "이 서버와 다른 서버 사이의 핑이 자주 {0} 걸립니다.",
+  "Pings often take {} between all or most of these servers: {}.":
+    "다음 서버 전부 또는 대부분 사이에서 핑이 자주 {0} 걸립니다: {1}.",
+  "Check the network for lost packets, the CPU, and {} for slow commands ({}).":
     "네트워크의 패킷 손실과 CPU를 점검하고, {0} 명령으로 느린 명령을 찾으세요({1}).",
   "The server is at its limit of connections, or has just rejected a client there: {}.":
     "서버의 연결 수가 한도에 도달했거나, 방금 그 한도 때문에 클라이언트를 거부했습니다: {0}.",
   "Close the connections of the client that leaks them, or raise that setting ({}).":
     "연결을 닫지 않는 클라이언트의 연결을 끊거나 이 설정을 높이세요({0}).",
-  "The server has failed {} % of its requests in the last ten seconds, which is far more than the other servers.":
-    "최근 10초 동안 이 서버에서 요청의 {0} %가 실패했습니다. 다른 서버보다 훨씬 많습니다.",
-  "The servers have failed up to {} % of their requests in the last ten seconds.":
-    "최근 10초 동안 서버별로 요청의 최대 {0} %가 실패했습니다.",
+  "The server has failed {} % of its requests in the last ten seconds.":
+    "최근 10초 동안 이 서버에서 요청의 {0} %가 실패했습니다.",
   "Run {}, and read the log for the cause ({}).": "{0} 명령을 실행하고 로그에서 원인을 찾으세요({1}).",
   "The servers differ in {}: {}.": "서버마다 {0} 설정이 다릅니다: {1}.",
   "If that is not intended, give all servers the same value, and restart them one at a time.":
