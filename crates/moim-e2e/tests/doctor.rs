@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context as _, Result, ensure};
-use moim_e2e::{Cluster, Runbook, Workload, Writer, eventually, needs};
+use moim_e2e::{Cluster, Runbook, Server, Workload, Writer, eventually, needs};
 
 const PASSWORD: &str = "a password that is long";
 
@@ -99,6 +99,51 @@ fn the_doctor_reports_servers_that_hang_are_cut_off_or_are_dead() -> Result<()> 
     cluster.restart(&[2, 3])?;
     await_findings(&cluster, &[], 0, &[])?;
     writer.stop()?.verify(&cluster, &[1, 2, 3])
+}
+
+#[test]
+#[ignore = "long"]
+fn one_dead_server_is_one_warning_with_many_shards_and_namespaces() -> Result<()> {
+    let cluster = Cluster::with_shards(3, 2)?;
+    cluster.configure_all(|server| {
+        server.long_timeouts();
+        server.set("node.zone", format!("zone-{}", server.number));
+        server.set("node.redis_connections_max", 50);
+        server.set("node.http_connections_max", 50);
+    });
+    cluster.start_founders()?;
+    for (name, setting) in [("a", "mode=consistent"), ("b", "slots=one"), ("c", "sloppy=true")] {
+        cluster.moim(&["namespace", "create", name, setting])?.successful()?;
+    }
+    cluster.kill(&[3])?;
+    eventually("the doctor counts one warning", || {
+        let report = cluster.moim(&["doctor"])?.stdout;
+        ensure!(
+            report.contains("without a majority") && report.contains("lack a copy"),
+            "{report}"
+        );
+        ensure!(report.trim_end().ends_with("Found 1 warning."), "{report}");
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn the_doctor_reports_a_server_that_keeps_crashing_until_it_stops_cleanly() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let is_reported =
+        || Ok::<_, anyhow::Error>(cluster.moim(&["doctor"])?.stdout.contains("[crashes]"));
+    for crashes in 1..=3 {
+        // The first write of a run also stores the run.
+        cluster.call(1, &["SET", "key", "value"])?;
+        cluster.kill(&[1])?;
+        cluster.restart(&[1])?;
+        ensure!(is_reported()? == (crashes == 3), "the doctor is wrong after {crashes} crashes");
+    }
+    cluster.stop(1)?;
+    cluster.restart(&[1])?;
+    ensure!(!is_reported()?, "the doctor reports a server that has stopped cleanly");
+    Ok(())
 }
 
 #[test]

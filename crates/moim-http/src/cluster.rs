@@ -18,6 +18,8 @@ use moim_protocol::membership::{ClusterRecord, LOSS_WAIT_MS, Loss, MemberInfo, P
 use moim_protocol::status::{
     CopyCounts, MemberState, MemberView, PeerState, PeerView, TransferView, WriteRetryView,
 };
+use moim_resp::RespStats;
+use moim_runtime::memory::Used;
 use moim_runtime::metrics;
 use moim_storage::EngineStats;
 
@@ -32,19 +34,27 @@ use super::{neighbours, readiness, ring_change, upgrade};
 /// The most write retries that `/v1/tasks` lists.
 const TASKS_MAX: usize = 1_000;
 
+/// The status counts the starts of this many milliseconds. Kubernetes delays a restart by up to five minutes.
+const STARTS_RECENT_MS: u64 = 3_600_000;
+
 /// A read of the engine's statistics is retried after this time. While it is blocked, the server's engine answers other
 /// calls with its last statistics.
 const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers `/v1/status`.
-pub(super) async fn status(site: &Rc<Site>, request: &Parts) -> HttpResult {
+pub(super) async fn status(site: &Rc<Site>, rules: &Permissions, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
-    Ok(reply::json(&describe_status(site).await?))
+    let names_clients = super::rights::check_command(rules, "client|list").is_ok();
+    Ok(reply::json(&describe_status(site, names_clients).await?))
 }
 
-/// Describes this server and its view of the cluster.
-pub(super) async fn describe_status(site: &Rc<Site>) -> Result<Status, Refusal> {
-    let shards = neighbours::everywhere(site, |site| async move { shard(&site).await }).await;
+/// Describes this server and its view of the cluster. A document that all users share must not name clients.
+pub(super) async fn describe_status(
+    site: &Rc<Site>,
+    names_clients: bool,
+) -> Result<Status, Refusal> {
+    let describe = move |site: Rc<Site>| async move { shard(&site, names_clients).await };
+    let shards = neighbours::everywhere(site, describe).await;
     let shards = shards.into_iter().map(Option::transpose).collect::<Result<Vec<_>, _>>()?;
     let server = server(site).await?;
     let own = site.context.shard.number();
@@ -78,8 +88,8 @@ fn reason_of_server(shards: &[Option<document::Shard>], own: usize) -> Option<St
 }
 
 /// Describes this thread's node.
-async fn shard(site: &Site) -> Result<document::Shard, Refusal> {
-    let local = local(site, &engine_stats(site).await?);
+async fn shard(site: &Site, names_clients: bool) -> Result<document::Shard, Refusal> {
+    let local = local(site, &engine_stats(site).await?, names_clients);
     let reason = readiness::check(site).err().map(|refusal| refusal.detail);
     Ok(document::Shard {
         shard: site.context.shard.number(),
@@ -142,11 +152,15 @@ pub(super) async fn engine_stats(site: &Site) -> Result<EngineStats, Refusal> {
     })
 }
 
-fn local(site: &Site, engine: &EngineStats) -> Local {
+fn local(site: &Site, engine: &EngineStats, names_clients: bool) -> Local {
     let (stats, settled) = site.context.handle.view(|node| (node.stats(), node.stability_view()));
     let (reads_per_second, writes_per_second, failures_per_second) =
         site.rates.borrow().per_second();
     let (disk_available_bytes, disk_size_bytes) = (site.context.disk_space)();
+    let redis = site.context.redis.upgrade();
+    let clients = redis.as_ref().map(|redis| redis.stats()).unwrap_or_default();
+    let used = redis.and_then(|redis| Some(redis.memory.get()?.used(clients.buffers_bytes)));
+    let parts = used.iter().flat_map(Used::parts);
     Local {
         keys: site.context.handle.view(NodeApi::stored_keys),
         keys_estimate: engine.keys_estimate,
@@ -159,6 +173,7 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         old_disks: Some(stats.old_disks),
         old_disks_served: Some(stats.old_disks_served),
         old_disk_merges: Some(stats.old_disk_merges),
+        starts_before_crash: recent_starts(&site.context.starts_before_crash_ms),
         disk_available_bytes,
         disk_size_bytes,
         disk_growth_bytes_per_hour: Some((site.context.disk_growth)()),
@@ -186,14 +201,32 @@ fn local(site: &Site, engine: &EngineStats) -> Local {
         }),
         timestamps_ahead_ms: site.context.handle.view(NodeApi::timestamps_ahead_ms),
         memory_bytes: metrics::memory_bytes(),
+        memory_parts: parts.map(|(name, bytes)| (name.to_owned(), bytes)).collect(),
         busy_percent: Some(stats.busy_per_mille / 10),
         input_wait_us: Some(site.context.handle.shared().stats.input_wait_us()),
         cpu_cores: site.history.borrow().cpu_cores(),
         connections: site.context.connections(),
         reached_limits: reached_limits(site),
+        stalled_clients: stalled_clients(clients, names_clients),
         commit_ms: site.context.disk.commit_ms(),
         groups: site.context.handle.view(groups),
     }
+}
+
+fn recent_starts(starts_ms: &[u64]) -> u64 {
+    let now_ms = moim_runtime::clock::machine_ms();
+    starts_ms.iter().filter(|ms| ms.abs_diff(now_ms) < STARTS_RECENT_MS).count() as u64
+}
+
+fn stalled_clients(stats: RespStats, names_clients: bool) -> Option<document::StalledClients> {
+    let last = stats.last_stalled?;
+    Some(document::StalledClients {
+        count: stats.connections_overfull,
+        closed_ago_ms: u64::try_from(last.closed.elapsed().as_millis()).unwrap_or(u64::MAX),
+        held_bytes: last.held_bytes,
+        name: names_clients.then_some(last.name),
+        address: names_clients.then(|| last.address.to_string()),
+    })
 }
 
 fn reached_limits(site: &Site) -> Vec<String> {
@@ -490,5 +523,41 @@ fn task(node: &dyn NodeApi, owed: &WriteRetryView) -> Task {
         target: owed.target.to_string(),
         created_ms: owed.created_ms,
         attempts: owed.attempts,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use moim_resp::StalledClient;
+
+    use super::*;
+
+    #[test]
+    fn a_stalled_client_is_named_only_on_request() {
+        let last = StalledClient {
+            name: "worker".to_owned(),
+            address: "10.0.0.9:4000".parse().unwrap(),
+            held_bytes: 7,
+            closed: Instant::now(),
+        };
+        let mut stats = RespStats::default();
+        assert_eq!(stalled_clients(stats.clone(), true), None);
+        (stats.connections_overfull, stats.last_stalled) = (2, Some(last));
+        let named = stalled_clients(stats.clone(), true).unwrap();
+        assert_eq!(named.name.as_deref(), Some("worker"));
+        assert_eq!(named.address.as_deref(), Some("10.0.0.9:4000"));
+        let hidden = stalled_clients(stats, false).unwrap();
+        assert_eq!(
+            (hidden.count, hidden.held_bytes, hidden.name, hidden.address),
+            (2, 7, None, None)
+        );
+    }
+
+    #[test]
+    fn only_the_starts_of_the_last_hour_count() {
+        let now_ms = moim_runtime::clock::machine_ms();
+        assert_eq!(recent_starts(&[120, 30, 1].map(|minutes| now_ms - minutes * 60_000)), 2);
     }
 }

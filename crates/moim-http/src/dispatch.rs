@@ -235,7 +235,7 @@ async fn view_anywhere(
 
 async fn view(site: &Rc<Site>, rules: &Permissions, page: Page, request: &Parts) -> HttpResult {
     match page {
-        Page::Status => cluster::status(site, request).await,
+        Page::Status => cluster::status(site, rules, request).await,
         Page::Nodes => cluster::nodes(site, request),
         Page::Tasks => cluster::tasks(site, rules, request),
         Page::Repair => repair::answer(site, request).await,

@@ -52,6 +52,8 @@ pub struct Context {
     pub set_aside_s: Vec<u64>,
     /// Whether the node was a member of a cluster, and has started without its record.
     pub is_former_member: bool,
+    /// When the earlier runs began, in Unix milliseconds. It is empty if the previous run stopped cleanly.
+    pub starts_before_crash_ms: Vec<u64>,
     /// When the process started.
     pub started: Instant,
     /// Limits.

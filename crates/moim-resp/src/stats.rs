@@ -1,7 +1,8 @@
 //! Counters of the Redis ports, for `/metrics`, `INFO` and the dashboard. No decision of the server depends on them.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use moim_commands::acl::Reason;
 use moim_runtime::metrics::{Metric, MetricKind, Sample, count};
@@ -33,7 +34,7 @@ pub struct RespStats {
     pub connections_refused: u64,
     /// Connections closed because they left their replies unread, or because all buffers together were full.
     pub connections_overfull: u64,
-    /// The latest of those connections.
+    /// The last of those connections.
     pub last_stalled: Option<StalledClient>,
     /// Connections closed because they were silent too long.
     pub connections_timed_out: u64,
@@ -79,6 +80,19 @@ pub struct RespStats {
     pub commands: Vec<CommandStats>,
     pub(crate) memcached: MemcachedStats,
     pub(crate) tracking: TrackingStats,
+}
+
+/// A client that the server has disconnected because it held the memory of clients' buffers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StalledClient {
+    /// The name from `CLIENT SETNAME`, or an empty string.
+    pub name: String,
+    /// The client's end of the connection.
+    pub address: SocketAddr,
+    /// The bytes that its buffers held.
+    pub held_bytes: u64,
+    /// When the server closed the connection.
+    pub closed: Instant,
 }
 
 /// Denied commands, by what the user lacked.
@@ -359,17 +373,4 @@ mod tests {
             assert!(text.contains(line), "{line} is not in {text}");
         }
     }
-}
-
-/// A client that was disconnected.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StalledClient {
-    /// Name.
-    pub name: String,
-    /// Address.
-    pub address: std::net::SocketAddr,
-    /// Bytes.
-    pub held_bytes: u64,
-    /// When.
-    pub closed: std::time::Instant,
 }

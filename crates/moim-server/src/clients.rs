@@ -365,6 +365,7 @@ fn http_context(
         distrust: Rc::new(move || distrustful.distrust()),
         set_aside_s: session.set_aside.clone(),
         is_former_member: session.is_former_member,
+        starts_before_crash_ms: session.starts_before_crash_ms.clone(),
         started: Instant::now(),
         settings: http_settings(&session.config),
         experiments: node.experiments.then(|| experiments(session)),

@@ -26,6 +26,7 @@ use super::disk_watch::{self, DiskWatch};
 use super::engine::PassedTime;
 use super::error::ServerError;
 use super::listeners::{Addresses, Ports};
+use super::run_marker::LastRun;
 use super::stopping::{Stop, Stopping};
 use super::{clones, copies, engine, run_marker, session, settings};
 
@@ -50,6 +51,7 @@ pub(super) struct ShardServer {
     engine: Arc<dyn Engine>,
     disk_watch: Arc<DiskWatch>,
     passed: PassedTime,
+    last_run: LastRun,
     /// Set if the node was added to a server that belonged to a cluster.
     pub(super) added_to: Option<Host>,
     // Dropped last: the lock is held until the engine is closed.
@@ -66,7 +68,7 @@ impl ShardServer {
         certificates: Option<Arc<Certificates>>,
     ) -> Result<Self, ServerError> {
         clones::check_name(&config, &directory, addresses.announced_peer(&config.node))?;
-        let passed = PassedTime::default();
+        let (passed, last_run) = (PassedTime::default(), LastRun::read(&directory));
         let engine = engine::open(&config, &mut directory, &passed)?;
         if config.node.engine == EngineKind::Lsm {
             directory.note(engine::has_others(&config, &*engine)?)?;
@@ -80,6 +82,7 @@ impl ShardServer {
             engine,
             disk_watch,
             passed,
+            last_run,
             added_to: None,
             directory,
         })
@@ -134,7 +137,13 @@ impl ShardServer {
         runtime.shutdown_timeout(SYSTEM_CALLS);
         // After such a loss, the path may lead to another directory.
         if self.config.node.engine == EngineKind::Lsm && !self.disk_watch.has_lost_files() {
-            run_marker::end(&self.directory, &*self.engine, self.config.node.durability);
+            let has_crashed = matches!(ended, Err(ServerError::Crashed(_)));
+            run_marker::end(
+                &self.directory,
+                &*self.engine,
+                self.config.node.durability,
+                has_crashed,
+            );
         }
         if !engine::close(self.engine) {
             warn!("the storage engine is still in use and will be closed when the process exits");
@@ -150,8 +159,14 @@ impl ShardServer {
             host.adopt(&mut boot);
             shard.set_joining(true);
         }
+        let runs = match self.last_run {
+            LastRun::Stopped => Vec::new(),
+            _ => boot.runs()?.unwrap_or_default().runs,
+        };
         Ok(session::Parts {
             boot,
+            // A run takes the time of its start as its generation.
+            starts_before_crash_ms: runs.iter().map(|run| run.mark.generation).collect(),
             ports: self.ports.duplicate()?,
             certificates: self.certificates.clone(),
             set_aside: self.directory.set_aside(),

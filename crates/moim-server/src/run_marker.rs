@@ -80,12 +80,18 @@ pub(super) fn write(directory: &Directory, durability: DurabilityKind) {
 }
 
 /// Removes the marker if all writes can be synced. Otherwise the next start treats the unsynced writes as lost.
-pub(super) fn end(directory: &Directory, engine: &dyn Engine, durability: DurabilityKind) {
+/// The marker also stays if the node has crashed, so that the next run can report the crash.
+pub(super) fn end(
+    directory: &Directory,
+    engine: &dyn Engine,
+    durability: DurabilityKind,
+    has_crashed: bool,
+) {
     if engine.sync().is_err() {
         return store(directory, &text("", durability));
     }
     // A marker that stays only costs a comparison with the other owners.
-    if std::fs::remove_file(directory.path().join(FILE)).is_ok() {
+    if !has_crashed && std::fs::remove_file(directory.path().join(FILE)).is_ok() {
         drop(directory::sync(directory.path()));
     }
 }

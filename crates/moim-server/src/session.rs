@@ -70,6 +70,8 @@ pub(super) struct Parts {
     pub(super) boot: Boot,
     /// When data was set aside that is still there, in Unix seconds.
     pub(super) set_aside: Vec<u64>,
+    /// When the earlier runs began, in Unix milliseconds. It is empty if the previous run stopped cleanly.
+    pub(super) starts_before_crash_ms: Vec<u64>,
     /// The notes about the node's data, if it stores any.
     pub(super) notes: Option<Notes>,
     pub(super) shard: Shard,
@@ -90,6 +92,7 @@ pub(super) struct NodeSession {
     pub(super) compaction: Arc<CompactionLimiter>,
     faults: Arc<Faults>,
     pub(super) set_aside: Vec<u64>,
+    pub(super) starts_before_crash_ms: Vec<u64>,
     /// Whether the node was a member of a cluster, and has started without its record.
     pub(super) is_former_member: bool,
     room: Arc<Room>,
@@ -111,6 +114,7 @@ pub(super) async fn serve(
         passed,
         boot,
         set_aside,
+        starts_before_crash_ms,
         notes,
         shard,
         stopping,
@@ -134,7 +138,7 @@ pub(super) async fn serve(
         session.handle.shared().left.notify_one();
     }
     (session.set_aside, session.is_former_member) = (set_aside, is_former_member);
-    session.disk_watch = disk_watch;
+    (session.disk_watch, session.starts_before_crash_ms) = (disk_watch, starts_before_crash_ms);
     session.open_peers(ports.take(Protocol::Peer).expect("every node has a peer port"))?;
     session.enter_cluster(former_address, may_found, was_member).await?;
     let (inbox, shard) =
@@ -241,6 +245,7 @@ impl NodeSession {
             compaction,
             faults,
             set_aside: Vec::new(),
+            starts_before_crash_ms: Vec::new(),
             is_former_member: false,
             room,
             shard,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::consistent::Groups;
-use super::health::{CopyCounts, Loss, Server};
+use super::health::{CopyCounts, Loss, Server, StalledClients};
 use super::ring_change::RingChange;
 use super::upgrade::Upgrade;
 
@@ -333,6 +333,9 @@ pub struct Local {
     pub old_disks_served: Option<u64>,
     /// The merges of disks from different moments that it has led since its start. Versions before 0.6.0 omit it.
     pub old_disk_merges: Option<u64>,
+    /// The number of its earlier starts in the last hour. It is 0 unless its previous run ended without a clean stop.
+    /// Versions before 0.8.0 omit it.
+    pub starts_before_crash: u64,
     /// Bytes of objects in memory.
     pub cache_bytes: u64,
     /// The memory of its Merkle trees, and of the indexes and filters of its tables. Versions before 0.6.0 omit it.
@@ -379,6 +382,8 @@ pub struct Local {
     pub timestamps_ahead_ms: u64,
     /// Resident memory of the process.
     pub memory_bytes: u64,
+    /// The bytes that each of its parts uses, as in the metric `moim_memory_bytes`. Versions before 0.8.0 omit it.
+    pub memory_parts: BTreeMap<String, u64>,
     /// The recent share of time in which its thread ran or waited for a CPU, in percent. Versions before 0.5.0 omit it.
     pub busy_percent: Option<u64>,
     /// How long inputs have recently waited for its thread, in microseconds. A busy thread has spare capacity until this
@@ -391,6 +396,8 @@ pub struct Local {
     /// The settings whose limit on connections is reached, or has rejected a client in the last 20 seconds. Versions before
     /// 0.7.0 omit it.
     pub reached_limits: Vec<String>,
+    /// The clients that it has disconnected to free their buffers, if there were any. Versions before 0.8.0 omit it.
+    pub stalled_clients: Option<StalledClients>,
     /// The time that its commits have taken in half of the last 20 seconds, in milliseconds. It is null if there were few.
     /// Versions before 0.7.0 omit it.
     pub commit_ms: Option<u64>,

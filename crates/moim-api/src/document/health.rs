@@ -98,6 +98,23 @@ pub struct Outsider {
     pub is_of_other_cluster: bool,
 }
 
+/// The clients that a node has disconnected because they held the memory of clients' buffers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct StalledClients {
+    /// Their number since the start, or since `CONFIG RESETSTAT`.
+    pub count: u64,
+    /// The time since the last one was disconnected, in milliseconds.
+    pub closed_ago_ms: u64,
+    /// The bytes that the last one held.
+    pub held_bytes: u64,
+    /// The name of the last one. Only `/v1/status` shows it, and only to a user who may run `CLIENT LIST`.
+    pub name: Option<String>,
+    /// The address of the last one, under the same conditions.
+    pub address: Option<String>,
+}
+
 /// The weak points of a server's passwords and users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]

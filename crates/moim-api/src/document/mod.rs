@@ -32,7 +32,7 @@ pub use self::cluster::{
 pub use self::collection::{Collection, ScoredMember, StreamEntry};
 pub use self::consistent::{Groups, KeyChange, Lock, WatchEvent};
 pub use self::finding::{Check, Finding, Severity};
-pub use self::health::{Access, CopyCounts, Loss, Outsider, Scrub, Server, Tls};
+pub use self::health::{Access, CopyCounts, Loss, Outsider, Scrub, Server, StalledClients, Tls};
 pub use self::history::{Event, History, Point, SlowCommand, SlowLog};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::objects::{

@@ -68,6 +68,39 @@ fn many_different_lifetimes_stay_near_the_budget_or_the_doctor_names_them() -> R
 
 #[test]
 #[ignore = "long"]
+fn the_doctor_names_the_trees_of_many_databases_when_they_exceed_the_budget() -> Result<()> {
+    const BUDGET_BYTES: u64 = 64 << 20;
+    let cluster = Cluster::with_shards(1, 1)?;
+    cluster.configure_all(|server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", BUDGET_BYTES);
+    });
+    cluster.start_founders()?;
+    let mut client = cluster.redis(1)?;
+    for batch in 0..1_000 {
+        client.expect(&["SELECT", &(batch % 16).to_string()])?;
+        for number in 0..1_000 {
+            let seconds = fastrand::u32(86_400..172_800).to_string();
+            client.send(&command(&["SET", &format!("{batch}:{number}"), "v", "EX", &seconds]))?;
+        }
+        for _ in 0..1_000 {
+            ensure!(client.receive()?.is_ok());
+        }
+        if batch % 16 == 15 {
+            let report = cluster.moim(&["doctor"])?.stdout;
+            if report.contains("The largest measured part is the Merkle trees") {
+                step!("{report}");
+                return Ok(());
+            }
+        }
+    }
+    let bytes = cluster.resident_bytes(1)?;
+    ensure!(bytes <= BUDGET_BYTES / 2 * 3, "the server takes {bytes}, and the trees are not named");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn reads_of_more_than_the_budget_stay_near_it() -> Result<()> {
     const BUDGET_BYTES: u64 = 128 << 20;
     let cluster = Cluster::new(3)?;

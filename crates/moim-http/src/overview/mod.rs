@@ -165,7 +165,7 @@ async fn gather_history(site: Rc<Site>, uses_tls: bool) -> Result<Cached, Refusa
 
 async fn own_answer(site: &Rc<Site>) -> Result<Answer, Refusal> {
     let (sent, began) = (SystemTime::now(), Instant::now());
-    let status = cluster::describe_status(site).await?;
+    let status = cluster::describe_status(site, false).await?;
     let clock = ClockOffset::measure(&status, sent, began.elapsed());
     Ok(Answer { status, nodes: cluster::describe_nodes(site), clock })
 }

@@ -38,7 +38,7 @@ async fn report(site: Rc<Site>, path: String) -> Result<Bytes, String> {
         (super::slow_log::REPORT, _) => reply::text(&super::slow_log::of_server(&site).await),
         ("/v1/nodes", _) => reply::text(&Nodes { nodes: cluster::describe_nodes(&site) }),
         ("/v1/status", _) => {
-            reply::text(&cluster::describe_status(&site).await.map_err(|it| it.detail)?)
+            reply::text(&cluster::describe_status(&site, false).await.map_err(|it| it.detail)?)
         }
         _ => return Err("it does not have this report".to_owned()),
     };

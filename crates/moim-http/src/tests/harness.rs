@@ -105,6 +105,7 @@ impl Server {
             distrust: Rc::new(|| Some("the peer at a:1 has another secret".to_owned())),
             set_aside_s: Vec::new(),
             is_former_member: false,
+            starts_before_crash_ms: Vec::new(),
             started: Instant::now(),
             settings: setup.settings,
             experiments: setup.faults.then_some(experiments),

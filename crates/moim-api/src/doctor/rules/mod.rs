@@ -2,14 +2,15 @@
 //!
 //! | file | checks |
 //! |---|---|
-//! | `servers` | servers that are down, halted or not ready, passwords, and advertised addresses |
+//! | `servers` | servers that are down, halted, crashing or not ready, passwords, and advertised addresses |
 //! | `links` | splits, broken links, and peers of another cluster |
 //! | `access` | short passwords and secrets, and a missing administrator |
 //! | `certificates` | TLS certificates that expire, cannot be reloaded, or are rejected by other servers |
 //! | `machines` | disks, clocks, cores and the limit of open files |
-//! | `slow` | disks and links that are much slower than the others |
+//! | `slow` | slow disks and links |
 //! | `failing` | rejected connections and failed requests |
-//! | `storage` | the memory of indexes, and writes that wait for compaction |
+//! | `memory` | the memory budget, and stalled clients that hold buffers |
+//! | `storage` | writes that wait for compaction |
 //! | `data` | copies, lag, restores, zones, transfers and deletions |
 //! | `groups` | the majorities of consistent namespaces |
 //! | `cluster` | the majority, ring changes and versions |
@@ -23,6 +24,7 @@ mod failing;
 mod groups;
 mod links;
 mod machines;
+mod memory;
 mod old_disks;
 mod servers;
 mod settings;
@@ -45,6 +47,7 @@ const LISTED_MAX: usize = 5;
 const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     servers::silent,
     servers::displaced,
+    servers::crashing,
     servers::not_serving,
     servers::client_addresses,
     links::other_clusters,
@@ -60,7 +63,8 @@ const RULES: &[fn(&Survey) -> Vec<Finding>] = &[
     slow::links,
     failing::connections,
     failing::requests,
-    storage::indexes,
+    memory::budgets,
+    memory::stalled_clients,
     storage::compaction,
     data::copies,
     data::losses,

@@ -1,4 +1,4 @@
-//! Rules about servers that are down, halted or not ready, and about their advertised addresses.
+//! Rules about servers that are down, halted, crashing or not ready, and about their advertised addresses.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,6 +9,9 @@ use crate::doctor::survey::{Answer, Server, Silence, Survey};
 use crate::document::{Check, Finding};
 
 const GIVE_PASSWORD: &str = "Give the cluster's password with --password-file or MOIM_PASSWORD.";
+
+/// A server keeps crashing if it has restarted this often within an hour, and last after a crash.
+const RESTARTS_MIN: u64 = 3;
 
 /// The findings when none of the nodes on the command line answers.
 pub fn no_node_answers(silences: &[(String, Silence)]) -> Vec<Finding> {
@@ -119,6 +122,23 @@ fn down(id: &str, reason: &str, survey: &Survey) -> Finding {
     }
     let problem = format!("Node {id} answers neither its peers nor HTTP requests: {reason}.");
     Finding::warning(Check::NodeDown, problem, remedy)
+}
+
+/// Reports the servers that keep crashing. Between two crashes, such a server looks healthy.
+pub(super) fn crashing(survey: &Survey) -> Vec<Finding> {
+    const REMEDY: &str = "Look in its log and the kernel's log for the cause, such as a lack of \
+         memory. A clean restart ends this warning.";
+    let check = |(server, answer): (&Server, &Answer)| {
+        let locals = super::machines::locals(answer);
+        let restarts = locals.iter().map(|it| it.starts_before_crash).max()?;
+        let problem = format!(
+            "The server has restarted {restarts} times in the last hour, and its last run ended \
+             in a crash."
+        );
+        (restarts >= RESTARTS_MIN)
+            .then(|| Finding::warning(Check::Crashes, problem, REMEDY).at(&server.address))
+    };
+    survey.answers().filter_map(check).collect()
 }
 
 pub(super) fn address_remedy(port: &str) -> String {

@@ -4,6 +4,7 @@
 mod cluster;
 mod comparisons;
 mod groups;
+mod memory;
 mod servers;
 
 use crate::document::{

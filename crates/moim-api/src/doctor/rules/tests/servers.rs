@@ -101,13 +101,12 @@ fn a_low_limit_of_open_files_is_reported() {
 }
 
 #[test]
-fn indexes_get_a_warning_at_half_of_the_memory_budget() {
+fn a_server_that_keeps_crashing_is_reported() {
     let mut survey = healthy(3);
-    local(&mut survey, 1).memory_budget_bytes = Some(1 << 30);
-    local(&mut survey, 1).index_bytes = Some(511 << 20);
+    local(&mut survey, 1).starts_before_crash = 2;
     assert_findings(&survey, &[]);
-    local(&mut survey, 1).index_bytes = Some(512 << 20);
-    assert_findings(&survey, &[(Warning, Check::Disk, "indexes")]);
+    local(&mut survey, 1).starts_before_crash = 3;
+    assert_findings(&survey, &[(Warning, Check::Crashes, "1:7379\n  The server has restarted 3")]);
 }
 
 #[test]

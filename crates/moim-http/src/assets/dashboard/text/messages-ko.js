@@ -222,6 +222,21 @@ export const SENTENCES = {
   "They grow with the data and with the number of different lifetimes, so the process can exceed its budget.":
     "이들은 데이터가 많고 수명이 다양할수록 커지므로 프로세스가 예산을 넘을 수 있습니다.",
   "Raise node.memory_bytes, or add servers ({}).": "node.memory_bytes를 높이거나 서버를 추가하세요({0}).",
+  "The server takes {} of memory, which is over 1.5 times its budget of {}.":
+    "서버가 메모리를 {0} 사용하고 있어 예산({1})의 1.5배를 넘습니다.",
+  "The largest measured part is {}, with {}.": "측정된 부분 중에서는 {0}({1})의 비중이 가장 큽니다.",
+  "The Merkle trees are smaller if the keys are in fewer namespaces and have similar lifetimes.":
+    "키를 더 적은 네임스페이스에 두고 수명을 비슷하게 하면 머클 트리가 작아집니다.",
+  "The server has disconnected {} that held the memory of clients' buffers.":
+    "서버가 클라이언트 버퍼의 메모리를 붙잡고 있던 {0}의 연결을 끊었습니다.",
+  "The last one held {}, and was disconnected {} ago.":
+    "마지막 클라이언트는 {0}만큼 차지하고 있었으며 {1} 전에 연결이 끊겼습니다.",
+  "It had the name {} and the address {}.": "그 클라이언트의 이름은 {0}, 주소는 {1}입니다.",
+  "It had no name, and the address {}.": "그 클라이언트는 이름이 없으며 주소는 {0}입니다.",
+  "`moim doctor` names it to a user who may run CLIENT LIST.":
+    "CLIENT LIST 권한이 있는 사용자로 `moim doctor`를 실행하면 어느 클라이언트인지 알 수 있습니다.",
+  "Find out why that client stops reading or sending.": "그 클라이언트가 읽기나 보내기를 멈춘 이유를 확인하세요.",
+  "If it is only slow, raise node.memory_bytes.": "단지 느린 것이라면 node.memory_bytes를 높이세요.",
   "Writes wait for compaction {} % of the time.": "쓰기가 전체 시간의 {0} % 동안 컴팩션을 기다립니다.",
   "This is normal during an import or a refill.": "데이터를 가져오거나 다시 채우는 동안에는 정상입니다.",
   "If it lasts, use a faster disk, raise node.memory_bytes, or add servers.":
@@ -257,6 +272,11 @@ export const SENTENCES = {
   "The refill may be waiting for a server that is down.": "다시 채우기가 내려간 서버를 기다리고 있을 수 있습니다.",
   "Start that server, or remove it if it is gone for good ({}).":
     "그 서버를 시작하고, 되살릴 수 없다면 제거하세요({0}).",
+  "The server has restarted {} times in the last hour, and its last run ended in a crash.":
+    "서버가 최근 한 시간 동안 {0}번 재시작했으며, 직전 실행은 비정상 종료되었습니다.",
+  "Look in its log and the kernel's log for the cause, such as a lack of memory.":
+    "서버의 로그와 커널 로그에서 메모리 부족 같은 원인을 찾으세요.",
+  "A clean restart ends this warning.": "정상적으로 재시작하면 이 경고는 사라집니다.",
   "The server has halted, and will not recover by itself: {}.": "서버가 정지했으며 스스로 복구되지 않습니다: {0}.",
   "Read its log, remove the cause, and restart it.": "로그에서 원인을 찾아 해결한 뒤 재시작하세요.",
   "If the disk is broken, replace it like a lost disk ({}).":
@@ -411,6 +431,15 @@ export const PHRASES = {
   "its answer is not valid": "응답이 올바르지 않습니다",
   "the node's server has sent no history": "이 노드의 서버가 기록을 보내지 않았습니다",
 
+  // The parts of a server's memory
+  "the cached values": "캐시된 값",
+  "the storage engine": "스토리지 엔진",
+  "the writes that wait for the disk": "디스크를 기다리는 쓰기",
+  "the write retries": "쓰기 재시도",
+  "the buffers of clients": "클라이언트 버퍼",
+  "the messages for peers": "피어에게 보낼 메시지",
+  "the Merkle trees": "머클 트리",
+
   // Names, counts and times
   "expired on {}": "{0}에 만료되었습니다",
   "expires on {}": "{0}에 만료됩니다",
@@ -444,6 +473,8 @@ export const PHRASES = {
   "{#} collections": "컬렉션 {0}개",
   "1 object": "객체 1개",
   "{#} objects": "객체 {0}개",
+  "1 client": "클라이언트 1개",
+  "{#} clients": "클라이언트 {0}개",
   "1 time": "1번",
   "{#} times": "{0}번",
   "{#} s": "{0}초",
