@@ -174,6 +174,9 @@ spec:
             requests:
               cpu: "1"
               memory: 2Gi
+          # A server reads its memory limit only when it starts.
+          resizePolicy:
+            - {resourceName: memory, restartPolicy: RestartContainer}
           # A server answers only after it has replayed its log or converted its data. This allows six hours for that.
           startupProbe:
             httpGet: {path: /healthz, port: http}

@@ -155,7 +155,7 @@ impl Arguments {
             is_terminating: AtomicBool::new(false),
         });
         termination::start(Arc::clone(&context))?;
-        upkeep::start(Arc::clone(&context), self.remove_after);
+        upkeep::start(Arc::clone(&context), settings.data_dir.clone(), self.remove_after);
         delete(&trash(&settings.data_dir))?;
         loop {
             let mut modes = context.mode.subscribe();

@@ -7,6 +7,7 @@
 //! - A member is removed if its pod was scaled away without leaving, or has a new volume. That
 //!   happens only if the other members are verified to have all the writes that it acknowledged.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
@@ -29,19 +30,26 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const REPLICAS_DEFAULT: u32 = 1;
 
 /// Starts the thread, if this pod is a founder.
-pub(super) fn start(context: Arc<Context>, remove_after_ms: u64) {
+pub(super) fn start(context: Arc<Context>, data_dir: PathBuf, remove_after_ms: u64) {
     if !context.pod.is_founder() {
         return;
     }
     std::thread::spawn(move || {
         let mut log = WarningLog::default();
         while !context.is_terminating.load(Ordering::SeqCst) {
-            if context.is_open.load(Ordering::SeqCst) {
-                match check(&context, remove_after_ms) {
-                    Ok(()) => log = WarningLog::default(),
-                    Err(trouble) => {
-                        log.warn(format!("cannot match the members to the pods: {trouble}"));
-                    }
+            let checked = if context.is_open.load(Ordering::SeqCst) {
+                check(&context, remove_after_ms)
+            } else if data_dir.exists() {
+                // The data may list more members than the founders, and too few replicas would remove them.
+                Ok(())
+            } else {
+                // With `node.shards=auto`, a new server opens only after the other founders have answered.
+                raise_default_replicas(&context, context.pod.founders)
+            };
+            match checked {
+                Ok(()) => log = WarningLog::default(),
+                Err(trouble) => {
+                    log.warn(format!("cannot match the members to the pods: {trouble}"))
                 }
             }
             sleep(CHECK_INTERVAL);

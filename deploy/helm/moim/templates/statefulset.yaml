@@ -136,6 +136,11 @@ spec:
             - {name: peer, containerPort: 8379}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
+          {{- if semverCompare ">=1.27.0-0" .Capabilities.KubeVersion.Version }}
+          # A server reads its memory limit only when it starts.
+          resizePolicy:
+            - {resourceName: memory, restartPolicy: RestartContainer}
+          {{- end }}
           # A server answers only after it has replayed its log or converted its data. This allows six hours for that.
           startupProbe:
             httpGet: {path: /healthz, port: http}

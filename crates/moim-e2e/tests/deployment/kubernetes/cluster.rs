@@ -138,8 +138,17 @@ pub(super) fn object(name: &str) -> Result<Value> {
     get(&format!("/api/v1/namespaces/shop/{name}"))
 }
 
-pub(super) fn container_status(pod: &str) -> Result<Value> {
+fn container_status(pod: &str) -> Result<Value> {
     Ok(object(&format!("pods/{pod}"))?["status"]["containerStatuses"][0].take())
+}
+
+/// Waits for the first restart of a pod's container, and returns how the kubelet saw it end.
+pub(super) fn await_first_restart(pod: &str) -> Result<Value> {
+    wait(&format!("the kubelet has restarted {pod}"), || {
+        let mut status = container_status(pod)?;
+        ensure!(status["restartCount"] == 1, "{} restarts", status["restartCount"]);
+        Ok(status["lastState"]["terminated"].take())
+    })
 }
 
 pub(super) fn node_of(pod: &str) -> Result<String> {

@@ -7,7 +7,7 @@ use moim_e2e::http;
 use serde_json::Value;
 
 use crate::deployment::kubernetes::cluster::{
-    Kubernetes, await_log, container_status, get, node_of, object, service, wait,
+    Kubernetes, await_first_restart, await_log, get, node_of, object, service, wait,
 };
 use crate::deployment::kubernetes::documented;
 use crate::deployment::kubernetes::servers::{Members, Servers};
@@ -98,11 +98,7 @@ impl Faults<'_> {
         let (pid, group) = (container.pid, container.memory_group.display());
         let script = format!("pid={pid} group='{group}'; {script}");
         self.load.interrupt(&container, || self.step(&script).map(drop))?;
-        let ending = wait(&format!("the kubelet has restarted {pod}"), || {
-            let mut status = container_status(pod)?;
-            ensure!(status["restartCount"] == 1, "{} restarts", status["restartCount"]);
-            Ok(status["lastState"]["terminated"].take())
-        })?;
+        let ending = await_first_restart(pod)?;
         self.servers.await_same(&self.members)?;
         Ok(ending)
     }

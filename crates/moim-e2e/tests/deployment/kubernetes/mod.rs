@@ -7,6 +7,7 @@
 //! | `faults` | crashes, hangs, a drain, dead nodes, a lost volume, and the backup's job |
 //! | `upgrade` | the upgrade from the previous release, and the way back |
 //! | `resizing` | TLS, scaling and autoscaling |
+//! | `sizing` | `shards: auto`, and a new memory limit for a running pod |
 //! | `manifests` | the plain manifests, and the move from them to the chart |
 //! | `cluster` | Kubernetes itself, which `cluster.sh` runs |
 //! | `servers` | the `StatefulSet` of Moim |
@@ -18,6 +19,7 @@ mod manifests;
 mod metrics_adapter;
 mod resizing;
 mod servers;
+mod sizing;
 mod upgrade;
 
 use anyhow::Result;
