@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::http::request::Parts;
 use moim_commands::acl::Rights;
+use moim_core::maps::VecMap;
 use moim_core::ring::{Copies, Member, Partition, Ring};
 use moim_core::sort::CompactSort as _;
 use moim_core::{NamespaceId, NodeId};
@@ -31,9 +32,11 @@ use super::site::Site;
 /// The number of keys, and of partitions, in the response.
 const SHOWN_MAX: usize = 16;
 
-/// Keys with a smaller share of all requests are omitted, because they may be in the list by
-/// chance.
+/// Keys with a smaller share of their namespace's requests are omitted, because they may be in the list by chance.
 const KEY_SHARE_MIN: f64 = 0.005;
+
+/// The most keys from which the shown ones are chosen. That choice takes quadratic time.
+const CANDIDATES_MAX: usize = 512;
 
 /// The timeout for the members' reports, in milliseconds.
 const TIMEOUT_MS: u32 = 1_000;
@@ -77,16 +80,13 @@ fn document(node: &dyn NodeApi, caller: &Caller, reports: &Reports) -> Hot {
         policy.map_or_else(|| format!("#{}", namespace.0), |policy| policy.name.clone())
     };
     // A pattern may match the beginning of a key and not the whole key.
-    let is_visible = |key: &&heat::HotKey| {
+    let is_visible = |key: &heat::HotKey| {
         let is_whole = key.key_bytes == key.key.len() as u64;
         caller.may_see(&name(key.namespace), &key.key)
             && (is_whole || caller.user.permissions.covers_all_keys(Rights::NONE))
     };
-    let keys = hottest(heard().flat_map(|report| &report.keys).filter(is_visible).map(|key| {
-        // The fingerprint identifies a key even if members report it truncated.
-        ((key.namespace, key.fingerprint), key.rate, key)
-    }));
-    let partitions = hottest(
+    let keys = hottest_keys(heard().flat_map(|report| &report.keys), total, is_visible);
+    let partitions = summed(
         heard()
             .flat_map(|report| &report.partitions)
             .map(|&(partition, rate)| (partition, rate, partition)),
@@ -109,21 +109,42 @@ fn document(node: &dyn NodeApi, caller: &Caller, reports: &Reports) -> Hot {
         operations_per_second: per_second(total),
         copies: ring.map_or(1, |ring| ring.copies(copies.total())),
         machines: ring.map_or(1, Ring::machines),
-        keys: keys.into_iter().map(key).filter(|key| key.share >= KEY_SHARE_MIN).collect(),
-        partitions: partitions.into_iter().map(partition).collect(),
+        keys: keys.into_iter().map(key).collect(),
+        partitions: partitions.into_iter().take(SHOWN_MAX).map(partition).collect(),
         nodes: nodes(ring, &copies, reports),
     }
 }
 
-/// Adds up the rates of equal items, and returns those with the highest sums.
-fn hottest<K: Ord, T>(named: impl Iterator<Item = (K, u64, T)>) -> Vec<(u64, T)> {
+/// Returns the hottest visible keys of each namespace with their rates, hottest first.
+fn hottest_keys<'a>(
+    reported: impl Iterator<Item = &'a heat::HotKey>,
+    total: u64,
+    is_visible: impl Fn(&heat::HotKey) -> bool,
+) -> Vec<(u64, &'a heat::HotKey)> {
+    // The fingerprint identifies a key even if members report it truncated.
+    let mut keys = summed(reported.map(|key| ((key.namespace, key.fingerprint), key.rate, key)));
+    let mut listed = VecMap::<NamespaceId, u64>::new();
+    for (rate, key) in &keys {
+        *listed.entry(key.namespace).or_default() += rate;
+    }
+    // Members do not report the rate of a namespace. All requests for keys outside their lists may belong to it.
+    let unlisted = total.saturating_sub(listed.values().sum());
+    keys.retain(|&(rate, key)| {
+        share(rate, listed[&key.namespace] + unlisted) >= KEY_SHARE_MIN && is_visible(key)
+    });
+    keys.truncate(CANDIDATES_MAX);
+    heat::keep_hottest(&mut keys, SHOWN_MAX, |(_, key)| key.namespace);
+    keys
+}
+
+/// Adds up the rates of equal items, and puts the highest sum first.
+fn summed<K: Ord, T>(named: impl Iterator<Item = (K, u64, T)>) -> Vec<(u64, T)> {
     let mut sums = BTreeMap::<K, (u64, T)>::new();
     for (what, rate, shown) in named {
         sums.entry(what).or_insert((0, shown)).0 += rate;
     }
     let mut sums: Vec<_> = sums.into_values().collect();
     sums.compact_sort_by_key(|&(rate, _)| Reverse(rate));
-    sums.truncate(SHOWN_MAX);
     sums
 }
 
@@ -205,8 +226,24 @@ mod tests {
     #[test]
     fn the_reports_of_several_nodes_are_added_up() {
         let named = [("a", 5, 1), ("b", 7, 2), ("a", 4, 3)];
-        assert_eq!(hottest(named.into_iter()), [(9, 1), (7, 2)]);
-        assert_eq!(hottest((0..99).map(|at| (at, at, ()))).len(), SHOWN_MAX);
+        assert_eq!(summed(named.into_iter()), [(9, 1), (7, 2)]);
+    }
+
+    #[test]
+    fn a_quiet_namespace_shows_its_hottest_key_unless_chance_may_have_listed_it() {
+        let key = |namespace, fingerprint, rate| heat::HotKey {
+            namespace: NamespaceId(namespace),
+            partition: moim_protocol::keyspace::partition(0).unwrap(),
+            fingerprint,
+            key: Bytes::new(),
+            key_bytes: 0,
+            rate,
+        };
+        let keys: Vec<_> = (0..20).map(|at| key(0, at, 10_000)).chain([key(7, 0, 10)]).collect();
+        for (unlisted, last_rate) in [(0, 10), (100_000, 10_000)] {
+            let shown = hottest_keys(keys.iter(), 200_010 + unlisted, |_| true);
+            assert_eq!((shown.len(), shown[SHOWN_MAX - 1].0), (SHOWN_MAX, last_rate));
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ pub struct Hot {
     pub copies: u8,
     /// The number of machines in the ring.
     pub machines: usize,
-    /// The most requested keys, busiest first.
+    /// The most requested keys of each namespace, busiest first.
     pub keys: Vec<HotKey>,
     /// The most requested partitions, busiest first.
     pub partitions: Vec<HotPartition>,
