@@ -95,6 +95,7 @@ async fn shard(site: &Site, names_clients: bool) -> Result<document::Shard, Refu
         shard: site.context.shard.number(),
         node: site.context.handle.view(|node| node.info().member.node.to_string()),
         ready: reason.is_none(),
+        readiness_for_ms: Some(site.readiness.observe(reason.is_none())),
         reason,
         halted: readiness::halt(site).is_some(),
         scrub: site.context.handle.shared().scrub.borrow().clone(),

@@ -4,7 +4,9 @@
 //! because a restart would not help then. `/readyz` succeeds only if every node of this server can
 //! serve. The node's module `availability` explains how that depends on the other members.
 
+use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Instant;
 
 use hyper::StatusCode;
 use moim_protocol::NodeApi;
@@ -17,6 +19,25 @@ use super::reply::{self, HttpResult};
 use super::site::Site;
 
 const TEXT: &str = "text/plain; charset=utf-8";
+
+/// Whether a node was ready when it was last checked, and since when.
+#[derive(Debug)]
+pub(super) struct LastChange(Cell<(bool, Instant)>);
+
+impl LastChange {
+    /// A node is not ready when it starts.
+    pub(super) fn new(started: Instant) -> Self {
+        Self(Cell::new((false, started)))
+    }
+
+    /// Notes the result of a check, and returns how long the checks have had it, in milliseconds.
+    pub(super) fn observe(&self, is_ready: bool) -> u64 {
+        if self.0.get().0 != is_ready {
+            self.0.set((is_ready, Instant::now()));
+        }
+        u64::try_from(self.0.get().1.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+}
 
 /// Answers `/healthz`.
 pub(super) async fn alive(site: &Rc<Site>) -> HttpResult {

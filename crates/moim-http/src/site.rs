@@ -26,6 +26,7 @@ use super::memory::Budget;
 use super::objects::Transfers;
 use super::overview::{Results, Streams};
 use super::problem::{Kind, Refusal};
+use super::readiness::{self, LastChange};
 use super::settings::Settings;
 use super::watch::Watchers;
 
@@ -103,6 +104,7 @@ pub(crate) struct Site {
     pub(super) transfers: Transfers,
     pub(super) rates: RefCell<RecentTotals>,
     pub(super) history: RefCell<Recorder>,
+    pub(super) readiness: LastChange,
     pub(super) results: Results,
     pub(super) streams: Streams,
     pub(super) watchers: Watchers,
@@ -141,6 +143,7 @@ impl Site {
             identity: Identity::new(password.clone(), *has_peer_secret)
                 .recovering(context.settings.recovers_access),
             memory: Budget::new(context.settings.values_bytes_max, context.settings.body_patience),
+            readiness: LastChange::new(context.started),
             context,
             traffic: Traffic { connections, ..Traffic::default() },
             transfers: Transfers::default(),
@@ -157,10 +160,11 @@ impl Site {
         }
     }
 
-    /// Samples the node's counters for its rates and its history. It is called once a second.
+    /// Samples the node's readiness, and its counters for its rates and its history. It is called once a second.
     pub(super) fn sample(&self) {
         let handle = &self.context.handle;
         let stats = handle.view(moim_protocol::NodeApi::stats);
+        self.readiness.observe(readiness::check(self).is_ok());
         self.history.borrow_mut().sample(&self.context, &stats);
         self.rates.borrow_mut().sample(Totals {
             mono_ms: handle.now().mono_ms,

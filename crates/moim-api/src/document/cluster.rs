@@ -287,6 +287,8 @@ pub struct Shard {
     pub ready: bool,
     /// The reason why it does not.
     pub reason: Option<String>,
+    /// How long `ready` has had its value. Versions before 0.8.0 omit it.
+    pub readiness_for_ms: Option<u64>,
     /// Whether it has stopped serving until the server is restarted, for example after a failed
     /// sync.
     pub halted: bool,
@@ -344,9 +346,9 @@ pub struct Local {
     pub memory_budget_bytes: Option<u64>,
     /// The recent share of time in which writes waited for compactions, in percent. Versions before 0.6.0 omit it.
     pub compaction_wait_percent: Option<u64>,
-    /// Reads coordinated here per second, over the last ten seconds.
+    /// Reading commands of its clients per second, over the last ten seconds.
     pub reads_per_second: f64,
-    /// Writes coordinated here per second, over the last ten seconds.
+    /// Writing commands of its clients per second, over the last ten seconds.
     pub writes_per_second: f64,
     /// Requests that were rejected, timed out or were unavailable, per second, over the last ten
     /// seconds.

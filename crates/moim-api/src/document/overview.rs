@@ -55,6 +55,8 @@ pub struct MemberReport {
     pub ready: bool,
     /// The reason why it does not.
     pub reason: Option<String>,
+    /// How long `ready` has had its value. Versions before 0.8.0 omit it.
+    pub readiness_for_ms: Option<u64>,
     /// Its data and traffic.
     pub local: Local,
 }

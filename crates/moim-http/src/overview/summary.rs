@@ -30,7 +30,8 @@ fn member(seen: Node, survey: &Survey) -> Member {
 
 /// Finds a node in its server's status. Servers of the first release list no shards.
 fn report(Answer { status, nodes, .. }: &Answer, node: &str) -> Option<MemberReport> {
-    let (ready, reason, local) = match status.shards.iter().find(|shard| shard.node == node) {
+    let shard = status.shards.iter().find(|shard| shard.node == node);
+    let (ready, reason, local) = match shard {
         Some(shard) => (shard.ready, &shard.reason, &shard.local),
         None if status.node == node => (status.ready, &status.reason, &status.local),
         None => return None,
@@ -44,6 +45,7 @@ fn report(Answer { status, nodes, .. }: &Answer, node: &str) -> Option<MemberRep
         uptime_ms: status.uptime_ms,
         ready,
         reason: reason.clone(),
+        readiness_for_ms: shard.and_then(|shard| shard.readiness_for_ms),
         local: local.clone(),
     })
 }
