@@ -187,7 +187,7 @@ async fn handle(
         Page::Overview => overview::show(site, request).await,
         Page::ClusterHistory => overview::show_history(site, request).await,
         Page::Live => overview::stream(site, caller, request),
-        Page::SlowLog => overview::show_slow_log(site, request).await,
+        Page::SlowLog => overview::show_slow_log(site, caller, request).await,
         Page::Usage => usage::show(site, caller, request, path).await,
         Page::Hot => hot::show(site, caller, request).await,
         Page::Ring => ring::table(site, request),

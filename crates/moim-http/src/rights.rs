@@ -126,6 +126,15 @@ pub(super) fn check_script(permissions: &Permissions, is_deletion: bool) -> Resu
     check_command(permissions, if is_deletion { "script|flush" } else { "script|load" })
 }
 
+/// Whether the slow log may show its keys. `SLOWLOG GET` has the same rule.
+pub(super) fn may_see_slow_keys(permissions: &Permissions) -> bool {
+    permissions.check_namespace(b"*").is_ok()
+        && permissions.rule_sets().any(|set| {
+            set.check_administrative_command("slowlog|get").is_ok()
+                && set.covers_all_keys(Rights::READ)
+        })
+}
+
 /// Whether a listing may show this key.
 pub(super) fn may_see(permissions: &Permissions, namespace: &str, key: &[u8]) -> bool {
     permissions.check_namespace(namespace.as_bytes()).is_ok()

@@ -27,7 +27,7 @@ pub struct Entry {
     /// Its script's SHA-1, or its function's name.
     pub(crate) script: Option<Vec<u8>>,
     /// Its first keys. Not every reader of the log may see them.
-    pub(crate) keys: Option<OwnedArguments>,
+    pub keys: Option<OwnedArguments>,
     /// The client's address.
     pub peer: SocketAddr,
     /// The name that the client has given itself.

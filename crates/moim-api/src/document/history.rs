@@ -109,7 +109,7 @@ pub struct SlowLog {
     pub entries: Vec<SlowCommand>,
 }
 
-/// A Redis command that took longer than `slowlog-log-slower-than`. Its arguments are not kept.
+/// A Redis command that took longer than `slowlog-log-slower-than`. Its values are not kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -120,6 +120,9 @@ pub struct SlowCommand {
     pub node: String,
     /// The command's name.
     pub command: String,
+    /// Its first key as `SLOWLOG GET` shows it, in base64. Only a user who may read all keys gets it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_base64: Option<String>,
     /// Its duration in microseconds.
     pub duration_us: u64,
     /// The client's address.

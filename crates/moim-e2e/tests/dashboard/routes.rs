@@ -95,12 +95,12 @@ fn the_slow_log_and_the_resources_of_another_server_are_reported() -> Result<()>
     let cluster = Cluster::start_with(2, Server::long_timeouts)?;
     let (id, mut connection) = (cluster.node_id(2)?, cluster.redis(2)?);
     connection.expect(&["CONFIG", "SET", "slowlog-log-slower-than", "0"])?;
-    connection.expect(&["STRLEN", "a-secret-key"])?;
+    connection.expect(&["STRLEN", "key"])?;
     eventually("server 1 has the figures of server 2", || {
         let log = cluster.json(1, "/v1/cluster/slowlog")?;
         let mut entries = log["entries"].as_array().into_iter().flatten();
-        ensure!(entries.any(|it| it["command"] == "STRLEN" && it["node"] == id), "{log}");
-        ensure!(log["nodes"] == 2 && !log.to_string().contains("a-secret-key"), "{log}");
+        let entry = entries.find(|it| it["command"] == "STRLEN").context("no entry")?;
+        ensure!(log["nodes"] == 2 && entry["node"] == id && entry["key_base64"] == "a2V5", "{log}");
         let history = cluster.json(1, &format!("/v1/cluster/history?node={id}"))?;
         let point = history["points"]
             .as_array()

@@ -59,6 +59,7 @@ pub(super) struct Results {
     overview: Cache,
     history: Cache,
     slow_log: Cache,
+    slow_log_with_keys: Cache,
 }
 
 /// Answers `/v1/cluster`.

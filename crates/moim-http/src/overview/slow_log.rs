@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::rc::Rc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use hyper::StatusCode;
 use hyper::http::request::Parts;
 use moim_api::doctor::{Server, Source as _};
@@ -11,11 +13,12 @@ use moim_core::sort::CompactSort as _;
 
 use super::cache::Cached;
 use super::servers::{self, Access, ServerClient};
+use crate::access::Caller;
 use crate::problem::Refusal;
 use crate::query::Query;
 use crate::reply::{self, HttpResult};
 use crate::site::Site;
-use crate::{cluster, neighbours};
+use crate::{cluster, neighbours, rights};
 
 /// The name of one server's log on the peer links.
 pub(super) const REPORT: &str = "/v1/slowlog";
@@ -24,13 +27,15 @@ const NODE_ENTRIES_MAX: usize = 32;
 const ENTRIES_MAX: usize = 1_000;
 
 /// Answers `/v1/cluster/slowlog`.
-pub(crate) async fn show(site: &Rc<Site>, request: &Parts) -> HttpResult {
+pub(crate) async fn show(site: &Rc<Site>, caller: &Caller, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
-    let cached = site.results.slow_log.get_or(gather(Rc::clone(site))).await?;
+    let shows_keys = rights::may_see_slow_keys(&caller.user.permissions);
+    let cache = if shows_keys { &site.results.slow_log_with_keys } else { &site.results.slow_log };
+    let cached = cache.get_or(gather(Rc::clone(site), shows_keys)).await?;
     Ok(reply::body(StatusCode::OK, "application/json", cached.json))
 }
 
-async fn gather(site: Rc<Site>) -> Result<Cached, Refusal> {
+async fn gather(site: Rc<Site>, shows_keys: bool) -> Result<Cached, Refusal> {
     let (access, own) = (Access::new(&site, false), of_server(&site).await);
     let listed = Server::group(&cluster::describe_nodes(&site));
     servers::off_thread(move || {
@@ -39,7 +44,13 @@ async fn gather(site: Rc<Site>) -> Result<Cached, Refusal> {
                 client @ ServerClient::Link(..) if !super::is_own(nodes) => client.get(REPORT).ok(),
                 _ => None,
             });
-        Cached::new(&merge(logs.into_iter().flatten().chain([own])), super::interval(listed.len()))
+        let mut log = merge(logs.into_iter().flatten().chain([own]));
+        if !shows_keys {
+            for entry in &mut log.entries {
+                entry.key_base64 = None;
+            }
+        }
+        Cached::new(&log, super::interval(listed.len()))
     })
     .await
 }
@@ -61,6 +72,7 @@ fn of_node(site: &Site) -> SlowLog {
         time_ms: entry.logged_us / 1_000,
         node: node.to_string(),
         command: entry.command.to_ascii_uppercase().replace('|', " "),
+        key_base64: entry.keys.map(|keys| STANDARD.encode(keys.borrow().get(0))),
         duration_us: entry.amount,
         client: entry.peer.to_string(),
         client_name: entry.client,
