@@ -26,6 +26,7 @@ pub(super) fn document(contents: &Contents) -> Collection {
         base64,
         expires_ms: Some(contents.expires_ms()).filter(|at_ms| *at_ms != 0),
         fields: BTreeMap::new(),
+        fields_expire_ms: BTreeMap::new(),
         items: Vec::new(),
         members: Vec::new(),
         scored_members: Vec::new(),
@@ -34,6 +35,9 @@ pub(super) fn document(contents: &Contents) -> Collection {
     match contents.kind() {
         Kind::Hash => {
             document.fields = elements().map(|it| (text(it.name()), text(it.value()))).collect();
+            let expiring = elements().filter(|it| it.expires_ms() != 0);
+            document.fields_expire_ms =
+                expiring.map(|it| (text(it.name()), it.expires_ms())).collect();
         }
         Kind::List | Kind::Bitmap | Kind::Counter => {
             document.items = elements().map(|item| text(item.value())).collect();

@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{EncodedReply, OwnedArguments};
 use moim_protocol::Outcome;
@@ -35,21 +36,49 @@ pub(super) async fn read(
         _ => ("llen", "lrange", format!("0 {last}"), 1),
     };
     let wanted = Wanted { timeout_ms, ..Wanted::default() };
-    let length = run(site, place, count, "", wanted).await?.integer().ok_or_else(unexpected)?;
+    let length = run(site, place, count, &[], wanted).await?.integer().ok_or_else(unexpected)?;
+    let arguments: Vec<_> = arguments.split(' ').map(str::as_bytes).collect();
     let mut items = run(site, place, list, &arguments, wanted).await?.elements();
     if list.ends_with("scan") {
         // The elements follow the cursor.
         items = items.and_then(|page| page.get(1)?.elements());
     }
     let items = items.ok_or_else(unexpected)?;
-    let elements = items.chunks(width).take(ELEMENTS_MAX).map(parts).collect();
-    Ok(Preview { length: length.unsigned_abs(), elements })
+    let elements: Vec<_> = items.chunks(width).take(ELEMENTS_MAX).map(parts).collect();
+    let fields = if kind == "hash" { &elements[..] } else { &[] };
+    let cut = |part: &Bytes| STANDARD.encode(&part[..part.len().min(PART_BYTES_MAX)]);
+    let size = |part: &Bytes| part.len() as u64;
+    Ok(Preview {
+        length: length.unsigned_abs(),
+        elements: elements.iter().map(|parts| parts.iter().map(cut).collect()).collect(),
+        parts_bytes: elements.iter().map(|parts| parts.iter().map(size).collect()).collect(),
+        fields_expire_ms: deadlines(site, place, fields, wanted).await?,
+    })
+}
+
+/// Reads the deadlines of a hash's fields. The first part of each field is its name.
+async fn deadlines(
+    site: &Site,
+    place: &NamespacedKey,
+    fields: &[Vec<Bytes>],
+    wanted: Wanted,
+) -> Result<Vec<Option<u64>>, Refusal> {
+    if fields.is_empty() {
+        return Ok(Vec::new());
+    }
+    let count = fields.len().to_string();
+    let mut arguments = vec![b"fields".as_slice(), count.as_bytes()];
+    arguments.extend(fields.iter().filter_map(|parts| parts.first()).map(|name| &name[..]));
+    let replies = run(site, place, "hpexpiretime", &arguments, wanted).await?.elements();
+    // A negative number means that the field has no deadline.
+    let deadline = |reply: &EncodedReply| u64::try_from(reply.integer()?).ok();
+    Ok(replies.ok_or_else(unexpected)?.iter().map(deadline).collect())
 }
 
 /// Returns the strings in replies, which may be nested.
-fn parts(replies: &[EncodedReply]) -> Vec<String> {
+fn parts(replies: &[EncodedReply]) -> Vec<Bytes> {
     let of = |reply: &EncodedReply| match reply.bulk() {
-        Some(bytes) => vec![STANDARD.encode(&bytes[..bytes.len().min(PART_BYTES_MAX)])],
+        Some(bytes) => vec![reply.as_bytes().slice_ref(bytes)],
         None => parts(&reply.elements().unwrap_or_default()),
     };
     replies.iter().flat_map(of).take(PARTS_MAX).collect()
@@ -59,11 +88,11 @@ async fn run(
     site: &Site,
     place: &NamespacedKey,
     command: &str,
-    arguments: &str,
+    arguments: &[&[u8]],
     wanted: Wanted,
 ) -> Result<EncodedReply, Refusal> {
     let mut words = vec![command.as_bytes(), &place.key];
-    words.extend(arguments.split_whitespace().map(str::as_bytes));
+    words.extend(arguments);
     let program = Program::of(Code::single(OwnedArguments::gather(words.iter().copied())), []);
     match place.send(site, Action::Run(Box::new(program)), wanted).await? {
         Outcome::Ran(ProgramResult::Done { reply, .. }) => match reply.error_text() {

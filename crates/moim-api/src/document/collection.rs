@@ -20,6 +20,9 @@ pub struct Collection {
     /// The fields of a hash, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: BTreeMap<String, String>,
+    /// When each expiring field expires, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub fields_expire_ms: BTreeMap<String, u64>,
     /// The items of a list, from left to right.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub items: Vec<String>,

@@ -79,6 +79,12 @@ pub struct Preview {
     /// Up to 20 elements. Each is a list of parts, such as a field and its value. A part is cut after 512 bytes, and is
     /// in base64.
     pub elements: Vec<Vec<String>>,
+    /// The whole size of each of those parts.
+    #[serde(default)]
+    pub parts_bytes: Vec<Vec<u64>>,
+    /// When each of those fields of a hash expires, in Unix milliseconds. It is empty for other types.
+    #[serde(default)]
+    pub fields_expire_ms: Vec<Option<u64>>,
 }
 
 /// One owner's copy of a key.
