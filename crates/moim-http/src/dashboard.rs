@@ -63,6 +63,7 @@ pub(super) const FILES: &[(&str, &str)] = files![
     "views/frame.js",
     "views/history.js",
     "views/inspector.js",
+    "views/key-list.js",
     "views/limits.js",
     "views/links.js",
     "views/namespaces.js",

@@ -44,7 +44,12 @@ function draw() {
   patch(/** @type {Element} */ (document.getElementById("app")), [
     header(route.view),
     h("div", { role: "alert" }, connectionNotice()),
-    h("main", { "data-key": route.node ?? route.view }, h("h1.unseen", {}, title), content),
+    h(
+      live.problem ? "main.stale" : "main",
+      { "data-key": route.node ?? route.view },
+      h("h1.unseen", {}, title),
+      content,
+    ),
     footer(),
   ]);
   dropUnusedResources();

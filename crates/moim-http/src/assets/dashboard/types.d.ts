@@ -64,6 +64,7 @@ interface Member {
     state: string;
     state_for_ms: number;
     agreed: string;
+    agreed_for_ms: number;
     phi: number;
     reporters: string[];
     heartbeat: number;
@@ -82,6 +83,7 @@ interface Member {
     uptime_ms: number;
     ready: boolean;
     reason: string | null;
+    readiness_for_ms: number | null;
     local: Local;
   } | null;
 }
@@ -151,6 +153,7 @@ interface SlowCommand {
   time_ms: number;
   node: string;
   command: string;
+  key_base64?: string;
   duration_us: number;
   client: string;
   client_name: string;
@@ -215,7 +218,7 @@ interface HotItem {
 }
 
 interface Hot {
-  keys: (HotItem & { namespace: string; key?: string; key_base64?: string; cut: boolean })[];
+  keys: (HotItem & { namespace: string; key?: string; key_base64?: string; key_bytes: number; cut: boolean })[];
   partitions: HotItem[];
 }
 
@@ -229,7 +232,13 @@ interface KeyOwners {
   slot: number;
   partition: number;
   replicas: Replica[];
-  preview?: { length: number; elements: string[][] };
+}
+
+interface Preview {
+  length: number;
+  elements: string[][];
+  parts_bytes: number[][];
+  fields_expire_ms: (number | null)[];
 }
 
 interface Replica {
@@ -255,6 +264,7 @@ interface Version {
 interface Collection {
   base64: boolean;
   fields?: Record<string, string>;
+  fields_expire_ms?: Record<string, number>;
   items?: string[];
   members?: string[];
   scored_members?: { member: string; score: string }[];

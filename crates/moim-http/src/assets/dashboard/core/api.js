@@ -8,6 +8,10 @@ const TIMEOUT_MS = 30_000;
 /** The most requests of views at a time. Browsers allow six connections to a server, and the live stream uses one. */
 const PARALLEL_MAX = 3;
 
+/** The pauses before a failed request is repeated. The server logs denials, so those are repeated less often. */
+export const RETRY_MS = 3000;
+const DENIAL_RETRY_MS = 10_000;
+
 /** A failed request. The status is 0 if there was no response. */
 export class Problem extends Error {
   /**
@@ -21,6 +25,11 @@ export class Problem extends Error {
 
   get isDenial() {
     return this.status === 401 || this.status === 403;
+  }
+
+  /** The pause before the request is repeated. */
+  get retryMs() {
+    return this.isDenial ? DENIAL_RETRY_MS : RETRY_MS;
   }
 }
 
@@ -42,8 +51,8 @@ export async function request(path) {
     if (response.ok) return { data: await response.json() };
     const body = await response.json().catch(() => ({}));
     return { problem: new Problem(response.status, body.detail ?? `${response.status} ${response.statusText}`) };
-  } catch (error) {
-    return { problem: new Problem(0, String(error)) };
+  } catch {
+    return { problem: new Problem(0, "") };
   }
 }
 
@@ -59,7 +68,7 @@ let running = 0;
 
 /**
  * Returns the latest result for a path, and requests a new one if it is old. A view calls this each time it is drawn.
- * A denied request is not repeated, because the server logs each denial.
+ * A failed login is not repeated, because the browser would ask for the password each time.
  * @param {string} path
  * @param {number} maxAgeMs
  * @param {string} [revision] a new value causes a new request at once
@@ -71,12 +80,12 @@ export function poll(path, maxAgeMs, revision = "") {
   entry.isUsed = true;
   const isRunning = entry.dueAt === Infinity;
   const isDue = performance.now() >= entry.dueAt || revision !== entry.revision;
-  if (isDue && !isRunning && !entry.result.problem?.isDenial && running < PARALLEL_MAX) {
+  if (isDue && !isRunning && entry.result.problem?.status !== 401 && running < PARALLEL_MAX) {
     running += 1;
     Object.assign(entry, { dueAt: Infinity, revision });
     request(path).then((result) => {
       running -= 1;
-      Object.assign(entry, { result, dueAt: performance.now() + maxAgeMs });
+      Object.assign(entry, { result, dueAt: performance.now() + (result.problem?.retryMs ?? maxAgeMs) });
       redraw();
     });
   }

@@ -84,6 +84,15 @@ export function segments(bytes, keepsLines) {
 }
 
 /**
+ * Removes the rest of a character that was cut in two.
+ * @param {Uint8Array} bytes the beginning of a longer text
+ */
+export function wholeLetters(bytes) {
+  const lead = bytes.findLastIndex((byte) => (byte & 0xc0) !== 0x80);
+  return lead >= 0 && lead + lengthOf(bytes[lead]) > bytes.length ? bytes.subarray(0, lead) : bytes;
+}
+
+/**
  * The length of the UTF-8 sequence that begins with this byte.
  * @param {number} byte
  */

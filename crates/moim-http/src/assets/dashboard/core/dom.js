@@ -101,6 +101,10 @@ function update(existing, wanted) {
     const value = wanted.getAttribute("value") ?? "";
     if (existing.value !== value) existing.value = value;
   }
+  // A browser ignores the attribute of an option that the user has chosen before.
+  if (existing instanceof HTMLOptionElement && !existing.defaultSelected && wanted.hasAttribute("selected")) {
+    existing.selected = true;
+  }
   for (const { name, value } of wanted.attributes) {
     if (existing.getAttribute(name) !== value) existing.setAttribute(name, value);
   }

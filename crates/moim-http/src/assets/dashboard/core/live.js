@@ -1,11 +1,10 @@
 // Follows the server's stream of overviews, and collects the last hour of history from it.
 
-import { Problem, request, urlOf } from "./api.js";
+import { Problem, RETRY_MS, request, urlOf } from "./api.js";
 import { redraw } from "./redraw.js";
 
 const HOUR_MS = 3_600_000;
 const EVENTS_MAX = 1000;
-const RETRY_MS = 3000;
 
 /** A stream that is silent for this much longer than its interval is opened again. */
 const SILENCE_MS = 20_000;
@@ -73,7 +72,7 @@ async function recover() {
   live.problem = problem;
   redraw();
   clearTimeout(timer);
-  if (!problem?.isDenial) timer = setTimeout(open, RETRY_MS);
+  if (problem?.status !== 401) timer = setTimeout(open, problem?.retryMs ?? RETRY_MS);
 }
 
 /** @param {Overview} overview */

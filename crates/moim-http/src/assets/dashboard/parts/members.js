@@ -95,6 +95,18 @@ export function stateOf({ seen, answers, report }, overview) {
   return seen.agreed === "suspect" ? "suspect" : "up";
 }
 
+/**
+ * Returns how long a member has been in its state. The time is unknown for a ring change, and for older servers.
+ * @param {Member} member
+ * @param {State} state
+ */
+export function stateAgeMs({ seen, report }, state) {
+  if (state === "joining" || state === "leaving") return null;
+  if (state === "notReady") return report?.readiness_for_ms;
+  if (state === "up") return Math.min(seen.state_for_ms, report?.readiness_for_ms ?? Infinity);
+  return state === "stopping" || seen.state === "up" ? seen.agreed_for_ms : seen.state_for_ms;
+}
+
 /** @param {State} state */
 export function stateRank(state) {
   return Object.keys(TONES).indexOf(state);

@@ -116,7 +116,8 @@ export const SENTENCES = {
   "These hosts run several servers that can hold copies of the same key: {}.":
     "다음 호스트에서는 같은 키의 복제본을 가질 수 있는 서버가 여럿 실행됩니다: {0}.",
   "The failure of one host can take several copies.": "호스트 하나의 장애로 복제본 여러 개를 잃을 수 있습니다.",
-  "Add servers on other hosts, until there are {} hosts.": "호스트가 {0}대가 될 때까지 다른 호스트에 서버를 추가하세요.",
+  "Add servers on other hosts, until there are {} hosts.":
+    "호스트가 {0}대가 될 때까지 다른 호스트에 서버를 추가하세요.",
   "Give the servers of each host a zone of their own.": "호스트마다 그 서버들에 별도의 존을 지정하세요.",
   "For one server at a time, run `moim node leave`, empty its data directory, and start it with node.join and the new node.zone.":
     "서버를 한 대씩 `moim node leave`로 내보내고, 데이터 디렉터리를 비운 뒤, node.join과 새 node.zone으로 시작하세요.",
@@ -439,6 +440,17 @@ export const PHRASES = {
   "the buffers of clients": "클라이언트 버퍼",
   "the messages for peers": "피어에게 보낼 메시지",
   "the Merkle trees": "머클 트리",
+  // Why a request of the page is rejected. The gap of a name includes its quotes, so no name is translated.
+  "namespace {} does not exist": "{0} 네임스페이스가 없습니다",
+  "GET /v1/namespaces or {} lists the namespaces": "GET /v1/namespaces나 {0} 명령으로 목록을 볼 수 있습니다",
+  "user {} lacks the rule {}": "{0} 사용자에게 {1} 규칙이 없습니다",
+  "user {} lacks access to namespace {}": "{0} 사용자는 {1} 네임스페이스에 접근할 수 없습니다",
+  "user {} lacks access to this key": "{0} 사용자는 이 키에 접근할 수 없습니다",
+  "the name or password is wrong, or the user is off": "이름이나 비밀번호가 틀렸거나 비활성화된 사용자입니다",
+  "{#} reports are in progress, which is the limit": "진행 중인 보고 요청이 한도인 {0}개에 이르렀습니다",
+  "{#} key listings, batches and reads of large collections are in progress, which is the limit":
+    "진행 중인 키 목록 조회, 배치, 큰 컬렉션 읽기가 한도인 {0}개에 이르렀습니다",
+  "retry later": "잠시 후 다시 시도하세요",
 
   // Names, counts and times
   "expired on {}": "{0}에 만료되었습니다",

@@ -1,6 +1,8 @@
 // The findings of `moim doctor`: whether anything is at risk, and what to do about it.
 
 import { h } from "../core/dom.js";
+import { timeOfDay } from "../core/format.js";
+import { live } from "../core/live.js";
 import { badge, message, shorten } from "../parts/widgets.js";
 import { lookUp, text } from "../text/index.js";
 
@@ -14,14 +16,15 @@ export function verdictOf(findings) {
 }
 
 /** @param {Overview} overview */
-export function findingsPanel({ findings }) {
+export function findingsPanel({ findings, time_ms }) {
   const words = text().findings;
   const verdict = verdictOf(findings);
+  const summary = live.problem ? text().frame.staleSince(timeOfDay(time_ms)) : words.summaries[verdict];
   const [shown, more] = shorten("findings", findings, 3);
   return h(
     `section.panel.findings.${verdict}`,
     { id: "findings" },
-    h("div.panel-head", {}, h("p.summary", {}, words.summaries[verdict]), h("h2.aside", {}, words.title)),
+    h("div.panel-head", {}, h("p.summary", {}, summary), h("h2.aside", {}, words.title)),
     shown.length > 0 && h("ul", {}, shown.map(item)),
     more,
   );

@@ -1,27 +1,25 @@
 // The key inspector: the form, and a key's position on the ring.
 
 import { poll } from "../core/api.js";
-import { fromBase64, fromInput, toBytes, toInput, toPercent } from "../core/bytes.js";
+import { fromInput, toBytes, toInput, toPercent } from "../core/bytes.js";
 import { h } from "../core/dom.js";
 import { number } from "../core/format.js";
 import { redraw } from "../core/redraw.js";
 import { currentRoute, keyLink } from "../core/route.js";
 import { colourOfNode, tinyName } from "../parts/members.js";
 import { firstOwners, partitionsAround, pollRing, ringDrawing } from "../parts/ring.js";
-import { inlineText } from "../parts/user-text.js";
+import { keyName } from "../parts/user-text.js";
 import { loaded, note, panel } from "../parts/widgets.js";
 import { text } from "../text/index.js";
+import { keyListPanel } from "./key-list.js";
 import { pollNamespaces } from "./namespaces.js";
 import { agreement, replicasPanel, siblingsPanel } from "./replicas.js";
-import { elementList } from "./values.js";
+import { previewValue } from "./values.js";
 
 /** @typedef {KeyOwners & { path: string, isDenied: boolean }} Inspection */
 
 const INSPECTION_MS = 2000;
-const LISTING_MS = 30_000;
-
-/** The prefix of the listed keys, and the page. They apply only to this namespace. */
-let listing = { namespace: "", prefix: "", cursor: "" };
+const PREVIEW_MS = 30_000;
 
 /** The path of the collection whose elements the user has asked for. */
 let previewed = "";
@@ -34,7 +32,7 @@ export function inspectorView(overview) {
   const policy = namespaces.find((it) => it.name === namespace);
   const result = key
     ? loaded(pollOwners(namespace, key), (owners) => inspection(key, owners, policy, overview))
-    : someKeys(namespace);
+    : keyListPanel(namespace);
   return [form(namespace, key, namespaces), result];
 }
 
@@ -66,8 +64,8 @@ function pathOf(namespace, key) {
  */
 function previewPanel({ replicas, path, isDenied }) {
   const words = text().inspector;
-  if (!replicas.some((it) => it.type && !it.collection && it.versions?.[0]?.state === "value"))
-    return h("div", { hidden: true });
+  const type = replicas.find((it) => it.type && !it.collection && it.versions?.[0]?.state === "value")?.type;
+  if (!type) return h("div", { hidden: true });
   if (isDenied) return panel("elements", words.elements, null, note(words.hiddenValue));
   const onclick = () => {
     previewed = path;
@@ -80,16 +78,13 @@ function previewPanel({ replicas, path, isDenied }) {
       h("button.primary", { type: "button", onclick }, words.read),
       note(words.large),
     );
-  /** @type {import("../core/api.js").Resource<KeyOwners>} */
-  const result = poll(`${path}&preview=true`, LISTING_MS);
-  const { length = 0, elements = [] } = result.data?.preview ?? {};
-  const list = loaded(result, () =>
-    elementList(
-      elements.map((parts) => parts.map(fromBase64)),
-      length,
-    ),
-  );
-  return panel("elements", words.elements, h("span.aside", {}, result.data && words.length(number(length))), list);
+  // Each write that the replicas show causes a new read.
+  const revision = JSON.stringify(replicas.map((it) => it.versions));
+  /** @type {import("../core/api.js").Resource<{ preview?: Preview }>} */
+  const result = poll(`${path}&preview=true`, PREVIEW_MS, revision);
+  const preview = result.data?.preview;
+  const list = loaded(result, () => preview && previewValue(type, preview));
+  return panel("elements", words.elements, h("span.aside", {}, preview && words.length(number(preview.length))), list);
 }
 
 /**
@@ -109,6 +104,9 @@ function form(namespace, key, namespaces) {
     const typed = String(fields.get("key"));
     location.hash = keyLink(String(fields.get("namespace")), typed ? fromInput(typed) : undefined);
   };
+  const onchange = (/** @type {{ target: HTMLSelectElement }} */ event) => {
+    if (!key) location.hash = keyLink(event.target.value);
+  };
   const value = key ? toInput(key) : "";
   const input = { name: "key", value, autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
   return h(
@@ -122,55 +120,13 @@ function form(namespace, key, namespaces) {
         "label",
         {},
         text().namespaces.name,
-        h("select", { name: "namespace", "data-key": `${namespace} ${names}` }, options),
+        h("select", { name: "namespace", "data-key": String(names), onchange }, options),
       ),
       h("label.wide", {}, text().hot.key, h("input", input)),
       h("button.primary", { type: "submit" }, words.inspect),
     ),
     note(words.help),
   );
-}
-
-/** @param {string} namespace */
-function someKeys(namespace) {
-  const words = text().inspector;
-  if (listing.namespace !== namespace) listing = { namespace, prefix: "", cursor: "" };
-  const show = (/** @type {string} */ prefix, cursor = "") => {
-    listing = { namespace, prefix, cursor };
-    redraw();
-  };
-  const query = `limit=30&prefix=${toPercent(fromInput(listing.prefix))}${listing.cursor && `&cursor=${listing.cursor}`}`;
-  /** @type {import("../core/api.js").Resource<KeysPage>} */
-  const page = poll(`/v1/keys/${toPercent(toBytes(namespace))}?${query}`, LISTING_MS);
-  const list = loaded(page, ({ keys, keys_base64 = [], cursor }) => {
-    const all = [...keys.map(toBytes), ...keys_base64.map(fromBase64)];
-    // The server ends a page after a time limit, even if it has found no key yet.
-    if (all.length === 0 && cursor) show(listing.prefix, cursor);
-    const items = all.map((key) => h("li", {}, h("a", { href: keyLink(namespace, key) }, keyName(key))));
-    const next =
-      cursor &&
-      items.length > 0 &&
-      h("button.more", { type: "button", onclick: () => show(listing.prefix, cursor) }, words.nextKeys);
-    return [
-      items.length > 0 ? h("ul.keys", {}, items) : h("p.empty", {}, cursor ? words.noKeysYet : words.noKeys),
-      next,
-    ];
-  });
-  // A search reads every partition, so it starts only when the user has finished typing.
-  const onchange = (/** @type {{ target: HTMLInputElement }} */ event) => show(event.target.value);
-  const search = h("input", {
-    type: "search",
-    placeholder: words.prefix,
-    "aria-label": words.prefix,
-    value: listing.prefix,
-    onchange,
-  });
-  return panel("keys", words.someKeys, search, list);
-}
-
-/** @param {Uint8Array} key */
-function keyName(key) {
-  return key.length > 0 ? inlineText(key) : text().inspector.emptyKey;
 }
 
 /**

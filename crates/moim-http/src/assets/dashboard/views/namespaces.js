@@ -8,7 +8,7 @@ import { keyLink } from "../core/route.js";
 import { describeCopies } from "../parts/copies.js";
 import { nodeNames } from "../parts/members.js";
 import { table } from "../parts/table.js";
-import { inlineText } from "../parts/user-text.js";
+import { inlineText, keyName } from "../parts/user-text.js";
 import { badge, loaded, meter, note, panel } from "../parts/widgets.js";
 import { lookUp, text } from "../text/index.js";
 import { figureColumn, limit, trafficColumns } from "./limits.js";
@@ -146,15 +146,11 @@ function hotTable(label, names, items) {
 
 /** @param {Hot} hot */
 function hotKeys({ keys }) {
-  const name = (/** @type {Hot["keys"][number]} */ { namespace, key, key_base64, cut }) => {
+  const name = (/** @type {Hot["keys"][number]} */ { namespace, key, key_base64, key_bytes, cut }) => {
     const bytes = key === undefined ? fromBase64(key_base64 ?? "") : toBytes(key);
     // Only the beginning of a long key is known, so it cannot be inspected.
-    if (cut) return h("span.key", {}, inlineText(bytes), "…");
-    return h(
-      "a.key",
-      { href: keyLink(namespace, bytes) },
-      bytes.length > 0 ? inlineText(bytes) : text().inspector.emptyKey,
-    );
+    if (cut) return h("span.key", {}, inlineText(bytes, key_bytes));
+    return h("a.key", { href: keyLink(namespace, bytes) }, keyName(bytes));
   };
   const namespace = (/** @type {Hot["keys"][number]} */ key) => inlineText(key.namespace);
   return hotTable(

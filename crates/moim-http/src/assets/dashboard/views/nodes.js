@@ -3,7 +3,16 @@
 import { h } from "../core/dom.js";
 import { compact, duration, NONE, number, percent, size } from "../core/format.js";
 import { redraw } from "../core/redraw.js";
-import { dashboardOf, nodeName, nodeNames, placeOf, stateBadge, stateOf, stateRank } from "../parts/members.js";
+import {
+  dashboardOf,
+  nodeName,
+  nodeNames,
+  placeOf,
+  stateAgeMs,
+  stateBadge,
+  stateOf,
+  stateRank,
+} from "../parts/members.js";
 import { table } from "../parts/table.js";
 import { inlineText } from "../parts/user-text.js";
 import { badge, meter, note, panel } from "../parts/widgets.js";
@@ -123,7 +132,8 @@ function identity(member) {
  * @param {Overview} overview
  */
 function state(member, overview) {
-  const since = h("small", {}, duration(Math.round(member.seen.state_for_ms / 1000) * 1000));
+  const ageMs = stateAgeMs(member, stateOf(member, overview));
+  const since = ageMs != null && h("small", {}, duration(Math.round(ageMs / 1000) * 1000));
   return h(
     "span",
     { title: member.report?.reason && translate(member.report.reason) },

@@ -12,6 +12,7 @@ import { eventsPanel } from "./events.js";
 import { findingsPanel } from "./findings.js";
 import { historySection } from "./history.js";
 import { brokenLinksPanel } from "./links.js";
+import { pollNamespaces } from "./namespaces.js";
 
 /** @param {Overview} overview */
 export function overviewView(overview) {
@@ -43,6 +44,7 @@ function tiles({ status, totals, members, time_ms }) {
       status.nodes_up < status.nodes && "warn",
     ),
     tile("copies", words.copies, copies?.value ?? NONE, copies?.detail ?? "", copies?.tone !== "good" && copies?.tone),
+    keysTile(),
     tile("requests", words.requests, compact(reads + writes), words.readsAndWrites(compact(reads), compact(writes))),
     tile("errors", words.errors, compact(failures), words.lastSeconds, failures > 0 && "bad"),
     tile("hints", words.hints, compact(totals.hints), words.hintsNote, totals.hints > 0 && "warn"),
@@ -50,6 +52,12 @@ function tiles({ status, totals, members, time_ms }) {
     backupTile(time_ms),
   );
   return h("section", {}, h("h2.unseen", {}, words.title), list, silent > 0 && note(words.partial(number(silent))));
+}
+
+function keysTile() {
+  const figures = pollNamespaces().data?.figures;
+  const keys = figures && Object.values(figures).reduce((sum, it) => sum + it.keys, 0);
+  return tile("keys", text().nodes.keys, compact(keys), text().tiles.allNamespaces);
 }
 
 /** @param {number} nowMs */

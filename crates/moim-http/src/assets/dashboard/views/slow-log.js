@@ -1,11 +1,12 @@
 // The latest slow commands of the cluster or of one node.
 
 import { poll } from "../core/api.js";
+import { fromBase64 } from "../core/bytes.js";
 import { h } from "../core/dom.js";
 import { latency, moment, number } from "../core/format.js";
 import { nodeName } from "../parts/members.js";
 import { table } from "../parts/table.js";
-import { inlineText } from "../parts/user-text.js";
+import { inlineText, keyName } from "../parts/user-text.js";
 import { loaded, note, panel } from "../parts/widgets.js";
 import { text } from "../text/index.js";
 
@@ -21,6 +22,10 @@ export function slowLogPanel({ interval_ms, members }, node) {
   const columns = [
     { title: text().events.time, sortKey: (it) => -it.time_ms, cell: (it) => moment(it.time_ms) },
     { title: words.command, sortKey: (it) => it.command, cell: (it) => h("code", {}, it.command) },
+    {
+      title: text().hot.key,
+      cell: (it) => it.key_base64 !== undefined && h("span.key", {}, keyName(fromBase64(it.key_base64))),
+    },
     { title: words.duration, isNumber: true, sortKey: (it) => it.duration_us, cell: (it) => latency(it.duration_us) },
     { title: text().nodes.node, sortKey: (it) => it.node, cell: (it) => nodeName(it.node) },
     { title: words.client, sortKey: (it) => it.client, cell: (it) => inlineText(`${it.client} ${it.client_name}`) },
