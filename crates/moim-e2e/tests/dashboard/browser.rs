@@ -2,10 +2,11 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::process::Background;
-use moim_e2e::{Cluster, eventually, http, needs, step};
+use moim_e2e::{Cluster, eventually, http, needs, step, wait_until};
 use serde_json::{Value, json};
 
 /// Without most of these flags, Chromium would contact Google's servers.
@@ -30,17 +31,25 @@ const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 /// The protocol's codes for keys.
 pub(crate) const ENTER: &str = "\u{e007}";
 pub(crate) const HOME: &str = "\u{e011}";
+pub(crate) const DOWN: &str = "\u{e015}";
 
 /// One window of Chromium. Dropping it closes the browser.
 pub(crate) struct Browser {
     address: SocketAddr,
     session: String,
+    /// The address of Chromium's own debugging protocol.
+    debugger: String,
     axe: String,
     _driver: Background,
 }
 
 impl Browser {
     pub(crate) fn start(cluster: &Cluster) -> Result<Self> {
+        Self::trusting(cluster, "")
+    }
+
+    /// Starts a browser that also trusts the certificate authorities in this PEM text.
+    pub(crate) fn trusting(cluster: &Cluster, pem: &str) -> Result<Self> {
         needs::program("chromedriver")?;
         let axe = needs::node_modules(&["axe-core@4.14.1"])?.join("axe-core/axe.min.js");
         let driver = Background::start(cluster.command("chromedriver").arg("--port=0"))?;
@@ -54,14 +63,20 @@ impl Browser {
         flags.push(format!("--user-data-dir={}", cluster.root().join("chromium").display()));
         // Chromium refuses to run as root with its sandbox.
         flags.extend(needs::root().is_ok().then(|| "--no-sandbox".to_owned()));
+        let blocks = pem.split("-----").skip(2).step_by(4);
+        let authorities: Vec<_> = blocks.map(|block| block.replace('\n', "")).collect();
+        let preferences = json!({ "certificates": { "ca_certificates": authorities } });
         let capabilities = json!({ "capabilities": { "alwaysMatch": {
-            "goog:chromeOptions": { "args": flags },
+            "goog:chromeOptions": { "args": flags, "prefs": preferences },
             "goog:loggingPrefs": { "browser": "SEVERE" },
             "timeouts": { "script": 80_000 },
         } } });
         let session = call(address, "POST", "/session", &capabilities)?;
+        let debugger = session["capabilities"]["goog:chromeOptions"]["debuggerAddress"].as_str();
+        let debugger = debugger.context("no debugger address")?.to_owned();
         let session = session["sessionId"].as_str().context("no session id")?.to_owned();
-        let browser = Self { address, session, axe: fs::read_to_string(axe)?, _driver: driver };
+        let browser =
+            Self { address, session, debugger, axe: fs::read_to_string(axe)?, _driver: driver };
         browser.resize(1_366, 900)?;
         Ok(browser)
     }
@@ -83,6 +98,24 @@ impl Browser {
         Ok(())
     }
 
+    /// Goes to a view of the dashboard, such as `key/0/name`.
+    pub(crate) fn show(&self, view: &str) -> Result<()> {
+        self.run("location.hash = arguments[0]", &[&format!("#/{view}")]).map(drop)
+    }
+
+    /// Answers the next password prompts with these `NAME:PASSWORD` pairs. The program prints a line for each prompt.
+    pub(crate) fn answer_prompts(&self, cluster: &Cluster, logins: &[&str]) -> Result<Background> {
+        let mut node = cluster.command("node");
+        node.env("NODE_PATH", needs::node_modules(&["ws@8.18.3"])?);
+        node.arg(needs::client_file("password_prompt.js")).arg(&self.debugger).args(logins);
+        let mut program = Background::start(&mut node)?;
+        wait_until("the prompts are watched", || {
+            program.ensure_running()?;
+            Ok(program.stdout()?.contains("ready"))
+        })?;
+        Ok(program)
+    }
+
     /// Sets the size of the page. A window cannot be as narrow as a phone, so the size is emulated.
     pub(crate) fn resize(&self, width: u32, height: u32) -> Result<()> {
         let params =
@@ -94,6 +127,20 @@ impl Browser {
     /// Runs the body of a function in the page, and waits for its result.
     pub(crate) fn run(&self, script: &str, arguments: &[&str]) -> Result<Value> {
         self.post("execute/sync", &json!({ "script": script, "args": arguments }))
+    }
+
+    /// Stops the clock by which the page repeats its requests, so that a scenario need not measure time.
+    pub(crate) fn stop_clock(&self) -> Result<()> {
+        self.run("window.now = performance.now(); performance.now = () => window.now", &[])
+            .map(drop)
+    }
+
+    /// Advances that clock once no request is running. A later response would count its pause from the new time.
+    pub(crate) fn advance_clock(&self, by: Duration) -> Result<()> {
+        let script = "return import('/dashboard/core/api.js').then(({ isLoading }) =>
+            !isLoading() && Boolean(window.now += Number(arguments[0])))";
+        let by_ms = by.as_millis().to_string();
+        wait_until("the page's clock advances", || Ok(self.run(script, &[&by_ms])? == true))
     }
 
     /// The texts of all elements that match a selector.
@@ -113,6 +160,15 @@ impl Browser {
         })?;
         step!("{selector} shows {parts:?}");
         Ok(())
+    }
+
+    /// Waits until the elements that match a selector have exactly these texts.
+    pub(crate) fn await_texts(&self, selector: &str, expected: &[&str]) -> Result<()> {
+        eventually(&format!("{selector} shows exactly {expected:?}"), || {
+            let texts = self.texts(selector)?;
+            ensure!(texts == expected, "the page has {texts:?}");
+            Ok(())
+        })
     }
 
     /// Focuses an element and presses keys.

@@ -61,9 +61,9 @@ fn a_restricted_user_sees_the_cluster_but_no_keys() -> Result<()> {
     browser.await_text("#verdict", &["Healthy"])?;
     browser.await_text("#tile-nodes", &["3 of 3"])?;
     browser.await_text("#cluster-name", &["moim"])?;
-    show(&browser, "namespaces")?;
+    browser.show("namespaces")?;
     browser.await_text("#hot", &["Your user may not see this."])?;
-    show(&browser, "key/0/secret")?;
+    browser.show("key/0/secret")?;
     browser.await_text("main > .empty", &["Your user may not see this."])?;
     browser.ensure_no_errors()
 }
@@ -131,19 +131,19 @@ fn the_dashboard_explains_keys_nodes_and_splits_in_korean() -> Result<()> {
     let dots = std::collections::BTreeSet::from_iter(browser.texts("#siblings code")?);
     ensure!(dots.len() == 3, "{dots:?}");
 
-    show(&browser, "key/0")?;
+    browser.show("key/0")?;
     browser.press("#keys input", &format!("que{ENTER}"))?;
     wait_until("only the matching key is listed", || Ok(browser.texts("#keys a")? == ["queue"]))?;
-    show(&browser, "key/0/queue")?;
+    browser.show("key/0/queue")?;
     browser.press("#elements button", ENTER)?;
     browser.await_text("#elements", &["원소 2,000개", "a-waiting-job"])?;
-    show(&browser, &format!("node/{}", cluster.node_id(2)?))?;
+    browser.show(&format!("node/{}", cluster.node_id(2)?))?;
     browser.await_text("#slow tr", &["RPUSH"])?;
     browser.await_text("#memory .legend", &["MiB"])?;
     browser.ensure_accessible()?;
 
     cluster.cut(3)?;
-    show(&browser, "overview")?;
+    browser.show("overview")?;
     browser.await_text(
         "main > section:first-of-type",
         &["네트워크가 분단되었습니다", &short_name(&cluster, 3)?],
@@ -152,14 +152,10 @@ fn the_dashboard_explains_keys_nodes_and_splits_in_korean() -> Result<()> {
     ensure!(browser.texts("#findings [lang=en]")?.is_empty(), "a finding is not translated");
     browser.resize(375, 800)?;
     browser.ensure_accessible()?;
-    show(&browser, "nodes")?;
+    browser.show("nodes")?;
     browser.await_text("#ring .mark", &["×"])?;
     browser.ensure_accessible()?;
     browser.ensure_no_errors()
-}
-
-fn show(browser: &Browser, view: &str) -> Result<()> {
-    browser.run("location.hash = arguments[0]", &[&format!("#/{view}")]).map(drop)
 }
 
 /// The name under which the page shows a server's node.
@@ -212,13 +208,13 @@ fn watch_a_failure(cluster: &Cluster, browser: &Browser) -> Result<()> {
     browser.await_text("#findings li", &["A node is down", &name, "Start the server"])?;
     browser.await_text("#events tr", &["The node is down", &name])?;
     browser.ensure_accessible()?;
-    show(browser, "nodes")?;
+    browser.show("nodes")?;
     browser.await_text("#list tr", &[&name, "Down"])?;
     browser.ensure_accessible()?;
 
     cluster.restart(&[4])?;
     browser.await_text("#list tr", &[&name, "Up"])?;
-    show(browser, "overview")?;
+    browser.show("overview")?;
     eventually("the hints drain", || {
         let hints = hints(browser)?;
         ensure!(hints == 0, "the page shows {hints}");
@@ -230,7 +226,7 @@ fn watch_a_failure(cluster: &Cluster, browser: &Browser) -> Result<()> {
 }
 
 fn watch_a_join(cluster: &Cluster, browser: &Browser) -> Result<()> {
-    show(browser, "nodes")?;
+    browser.show("nodes")?;
     cluster.launch(5)?;
     wait_until("data moves", || Ok(cluster.ring_change(1)?["stage"] == "moving"))?;
     cluster.post(5, "/v1/dev/slow-disk?commit=500ms")?;
@@ -241,7 +237,7 @@ fn watch_a_join(cluster: &Cluster, browser: &Browser) -> Result<()> {
     cluster.await_stable_ring(&[1, 5], 5)?;
     browser.await_text("#list tr", &[&name, "Up"])?;
     wait_until("the ring change disappears", || Ok(browser.texts("#change")?.is_empty()))?;
-    show(browser, "overview")?;
+    browser.show("overview")?;
     browser.await_text("#events tr", &["The node has joined", &name])?;
     browser.await_text("#tile-nodes", &["5 of 5"])
 }
@@ -256,9 +252,9 @@ fn inspect_siblings(cluster: &Cluster, browser: &Browser) -> Result<()> {
         let response = cluster.put(server, "/v1/kv/carts/cart?w=ONE", value)?;
         ensure!(response.status == 204, "{}", response.text());
     }
-    show(browser, "nodes")?;
+    browser.show("nodes")?;
     browser.await_text("#list tr", &[&short_name(cluster, cut)?, "Cut off"])?;
-    show(browser, "key/carts/cart")?;
+    browser.show("key/carts/cart")?;
     browser.await_text("#agreement", &["Some replicas did not answer"])?;
     browser.await_text("#replicas li", &["milk", "Version vector"])?;
     ensure!(browser.texts("#siblings")?.is_empty(), "the other side's value is not visible yet");
@@ -281,7 +277,7 @@ fn inspect_odd_keys(cluster: &Cluster, browser: &Browser) -> Result<()> {
         (b"..", "..", b"up", "up"),
         (b"huge", "huge", huge.as_bytes(), &huge[..4_096]),
     ];
-    show(browser, "key/0")?;
+    browser.show("key/0")?;
     browser.await_text("#keys a", &[":"])?;
     for (key, typed, value, shown) in cases {
         ensure!(cluster.redis(1)?.call(&[b"SET", key, value])?.is_ok(), "SET {typed}");
@@ -296,11 +292,11 @@ fn inspect_odd_keys(cluster: &Cluster, browser: &Browser) -> Result<()> {
     }
 
     cluster.redis(1)?.expect(&["HSET", "profile", HOSTILE, "kim"])?;
-    show(browser, "key/0/profile")?;
-    browser.await_text("#replicas .elements li", &[HOSTILE, "kim"])?;
+    browser.show("key/0/profile")?;
+    browser.await_text("#replicas .elements tr", &[HOSTILE, "kim"])?;
     ensure_nothing_was_injected(browser)?;
 
-    show(browser, "namespaces")?;
+    browser.show("namespaces")?;
     let mut connection = cluster.redis(1)?;
     eventually("the hostile key is a hot key", || {
         (0..50).try_for_each(|_| connection.expect(&["GET", HOSTILE]).map(drop))?;
@@ -322,7 +318,7 @@ fn ensure_nothing_was_injected(browser: &Browser) -> Result<()> {
 fn switch_language_and_theme(browser: &Browser) -> Result<()> {
     let check_views = |views: [(&str, &str, &str); 4]| {
         views.into_iter().try_for_each(|(view, selector, text)| {
-            show(browser, view)?;
+            browser.show(view)?;
             browser.await_text(selector, &[text])?;
             browser.ensure_accessible()
         })
