@@ -80,7 +80,7 @@ const KEYS: [(&str, &str); 23] = [
     ),
     (
         "operations_per_second_min",
-        "Reads and writes that a server coordinates, averaged over all servers.",
+        "Reads and writes of a server's clients, averaged over all servers. Each command of a pipeline counts.",
     ),
     ("operations_per_second_max", ""),
     (
