@@ -153,13 +153,14 @@ END
     touch /var/lib/has-images
   fi
   # The nodes share one disk, and no registry could replace an image. So they never evict pods or delete images.
+  # A scenario that resizes a pod creates the file pod-groups, because a kubelet without such control groups would crash.
   cat >/run/kubelet.yaml <<END
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}
 authorization: {mode: AlwaysAllow}
 cgroupDriver: cgroupfs
-cgroupsPerQOS: false
+cgroupsPerQOS: $([ -e pod-groups ] && echo true || echo false)
 enforceNodeAllocatable: []
 clusterDNS: [$control]
 clusterDomain: cluster.local

@@ -7,7 +7,7 @@ use crate::deployment::kubernetes::servers::Servers;
 
 /// Eight cores and a budget of 4 GiB give four shards.
 const INSTALL: &str = "helm install moim deploy/helm/moim \
-    --set settings.node.shards=auto,settings.node.assumed_cores=8 \
+    --set settings.node.shards=auto,settings.node.assumed_cores=8,settings.node.experiments=true \
     --set resources.limits.memory=9Gi,resources.requests.memory=1Gi,resources.requests.cpu=100m";
 
 const RESIZE: &str = r#"kubectl patch pod moim-1 --subresource resize \
@@ -16,7 +16,9 @@ const RESIZE: &str = r#"kubectl patch pod moim-1 --subresource resize \
 #[test]
 #[ignore = "release, timed"]
 fn the_chart_starts_with_auto_and_restarts_a_server_whose_memory_limit_changes() -> Result<()> {
-    Kubernetes::new()?.run(3, |kubernetes| {
+    let kubernetes = Kubernetes::new()?;
+    kubernetes.host.scenario.write_file("pod-groups", "")?;
+    kubernetes.run(3, |kubernetes| {
         let host = &kubernetes.host;
         host.step(INSTALL)?;
         let servers = Servers { host, shards: 4 };
