@@ -5,12 +5,13 @@ use moim_e2e::{Cluster, Server, step};
 
 use crate::dashboard::traffic::{self, Pipeline, is_near};
 
-/// Each command with the metric that counts it. `#` stands for the number of a key.
-const COMMANDS: [(&str, &str); 5] = [
+/// Each command with the metric that counts it. `#` stands for the number of a key or field.
+const COMMANDS: [(&str, &str); 6] = [
     ("INCR number:#", "moim_writes_total"),
     ("SET string:# v", "moim_writes_total"),
     ("RPUSH list:# v", "moim_writes_total"),
     ("HGET hash:# f", "moim_reads_total"),
+    ("HGET large f#", "moim_reads_total"),
     ("GET string:#", "moim_reads_total"),
 ];
 
@@ -35,7 +36,9 @@ fn pipeline(line: &str, (length, keys, is_transaction): (u32, u32, bool)) -> Pip
 /// With five servers, a client's server forwards some commands, and many keys span several groups.
 fn start(servers: u16) -> Result<Cluster> {
     let cluster = Cluster::start_with(servers, Server::long_timeouts)?;
-    pipeline("HSET hash:# f v", (500, 500, false)).send(&mut cluster.redis(1)?)?;
+    for line in ["HSET hash:# f v", &format!("HSET large f# {}", "v".repeat(100))] {
+        pipeline(line, (500, 500, false)).send(&mut cluster.redis(1)?)?;
+    }
     Ok(cluster)
 }
 
