@@ -13,7 +13,7 @@ use moim_runtime::clock;
 use moim_runtime::links::Cut;
 
 use super::access::{AdminRequest, Caller};
-use super::guard::{self, Gate, Pass};
+use super::guard::{self, Gate};
 use super::problem::{Kind, Refusal, respond, status_of};
 use super::query::Query;
 use super::reply::{self, HttpReply, HttpResult};
@@ -42,14 +42,14 @@ fn count(site: &Site, status: StatusCode) {
 }
 
 async fn reply_to(site: &Rc<Site>, from: IpAddr, parts: &Parts, mut body: Incoming) -> HttpReply {
-    let (pass, answer) = if parts.method == Method::OPTIONS {
-        (Pass::default(), options(site, parts.uri.path()).await)
+    let answer = if parts.method == Method::OPTIONS {
+        options(site, parts.uri.path()).await
     } else {
         match admitted(site, from, parts).await {
-            Ok((pass, caller, route, path)) => {
-                (pass, authorized(site, &caller, route, parts, &path, &mut body).await)
+            Ok((caller, route, path)) => {
+                authorized(site, &caller, route, parts, &path, &mut body).await
             }
-            Err(refusal) => (Pass::default(), Err(refusal)),
+            Err(refusal) => Err(refusal),
         }
     };
     let mut reply = answer.unwrap_or_else(|refusal| {
@@ -67,10 +67,6 @@ async fn reply_to(site: &Rc<Site>, from: IpAddr, parts: &Parts, mut body: Incomi
     if is_unread || site.context.handle.shared().leaving.get() {
         // Tell the client, so that it does not reuse a closed connection.
         reply::set(&mut reply, header::CONNECTION, "close");
-    }
-    if let Some(site_allowed) = pass.readable_by {
-        reply::set(&mut reply, header::ACCESS_CONTROL_ALLOW_ORIGIN, site_allowed);
-        reply::set(&mut reply, header::VARY, "Origin");
     }
     reply
 }
@@ -95,30 +91,26 @@ async fn admitted<'a>(
     site: &Site,
     from: IpAddr,
     parts: &'a Parts,
-) -> Result<(Pass, Caller, &'static Route, Vec<&'a str>), Refusal> {
+) -> Result<(Caller, &'static Route, Vec<&'a str>), Refusal> {
     let found = routes::find(parts.uri.path());
     let open =
         matches!(&found, Some((route, _)) if matches!(route.page, Page::Health | Page::Ready));
-    let (pass, caller) = if open {
-        (Pass::default(), Caller::anonymous(from))
-    } else {
-        guarded(site, from, parts).await?
-    };
+    let caller = if open { Caller::anonymous(from) } else { guarded(site, from, parts).await? };
     let (route, path) =
         found.filter(|(route, _)| exists(site, route.page)).ok_or_else(no_such_path)?;
     if route.methods.contains(&parts.method) {
-        return Ok((pass, caller, route, path));
+        return Ok((caller, route, path));
     }
     Err(Kind::MethodNotAllowed.because(format!("{} allows {}", route.template, route.allow())))
 }
 
-async fn guarded(site: &Site, from: IpAddr, parts: &Parts) -> Result<(Pass, Caller), Refusal> {
+async fn guarded(site: &Site, from: IpAddr, parts: &Parts) -> Result<Caller, Refusal> {
     let caller = Caller::log_in(site, &parts.headers, from).await?;
     let members =
         if guard::is_browser(&parts.headers) { site.http_addresses() } else { Vec::new() };
     let (has_password, hosts) = (!caller.user.is_open(), &site.context.settings.hosts);
-    let pass = Gate { has_password, hosts, members: &members }.check(parts)?;
-    Ok((pass, caller))
+    Gate { has_password, hosts, members: &members }.check(parts)?;
+    Ok(caller)
 }
 
 /// Calls the route's handler if the user may use the route, and logs an administrative request.

@@ -3,7 +3,7 @@
 //! A browser can reach its user's private network. A page of another site could therefore write to
 //! this server (`Origin` names that site), or make its own host name resolve to this server (`Host`
 //! names that site). Both are rejected. Other programs do not send a browser's headers and are not
-//! affected. A page of one member may read from the others, as the status page of older releases does.
+//! affected.
 
 use hyper::header::{self, HeaderMap, HeaderName};
 use hyper::http::request::Parts;
@@ -22,16 +22,9 @@ pub(super) struct Gate<'a> {
     pub(super) members: &'a [String],
 }
 
-/// The result of the check for an allowed request.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Pass {
-    /// The site of another member that may read the reply.
-    pub(super) readable_by: Option<String>,
-}
-
 impl Gate<'_> {
     /// Checks a request's host and origin. The error explains a rejection.
-    pub(super) fn check(&self, request: &Parts) -> Result<Pass, Refusal> {
+    pub(super) fn check(&self, request: &Parts) -> Result<(), Refusal> {
         let host = text(&request.headers, header::HOST)
             .or_else(|| request.uri.authority().map(Authority::as_str));
         let origin = text(&request.headers, header::ORIGIN);
@@ -44,18 +37,18 @@ impl Gate<'_> {
                  server does not advertise; use its IP address, or set node.advertise_client to that name",
             ));
         }
-        let Some(origin) = origin else { return Ok(Pass::default()) };
+        let Some(origin) = origin else { return Ok(()) };
         let site = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
         if site.is_some() && site == host {
-            return Ok(Pass::default());
+            return Ok(());
         }
         if !request.method.is_safe() {
             return Err(Kind::ForeignOrigin.because(format!(
                 "a page of {origin} tried to change data; only this server's own pages may do that"
             )));
         }
-        let member = site.filter(|at| self.members.iter().any(|member| plain(member) == plain(at)));
-        Ok(Pass { readable_by: member.map(|_| origin.to_owned()) })
+        // The reply has no CORS header, so the browser hides it from the other site.
+        Ok(())
     }
 
     fn is_ours(&self, host: &str) -> bool {
@@ -93,23 +86,13 @@ fn host_name(host: &str) -> &str {
     }
 }
 
-/// Normalises an address, so that `localhost`, `[::1]` and `127.0.0.1` compare equal.
-fn plain(address: &str) -> String {
-    let lower = address.to_ascii_lowercase();
-    let port = lower.strip_prefix("localhost:").or_else(|| lower.strip_prefix("[::1]:"));
-    match port {
-        Some(port) => format!("127.0.0.1:{port}"),
-        None => lower,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use hyper::Request;
 
     use super::*;
 
-    fn check(gate: &Gate<'_>, method: &str, headers: &[(&str, &str)]) -> Result<Pass, Refusal> {
+    fn check(gate: &Gate<'_>, method: &str, headers: &[(&str, &str)]) -> Result<(), Refusal> {
         let mut request = Request::builder().method(method).uri("/v1/status");
         for (name, value) in headers {
             request = request.header(*name, value.as_bytes());
@@ -121,15 +104,15 @@ mod tests {
 
     #[test]
     fn programs_pass_under_any_name() {
-        assert_eq!(check(&OPEN, "PUT", &[("host", "moim.internal:7379")]), Ok(Pass::default()));
-        assert_eq!(check(&OPEN, "GET", &[]), Ok(Pass::default()));
+        assert_eq!(check(&OPEN, "PUT", &[("host", "moim.internal:7379")]), Ok(()));
+        assert_eq!(check(&OPEN, "GET", &[]), Ok(()));
         let node_js = [
             ("host", "moim.internal:7379"),
             ("accept-language", "*"),
             ("sec-fetch-mode", "cors"),
             ("user-agent", "node"),
         ];
-        assert_eq!(check(&OPEN, "GET", &node_js), Ok(Pass::default()));
+        assert_eq!(check(&OPEN, "GET", &node_js), Ok(()));
     }
 
     #[test]
@@ -146,7 +129,7 @@ mod tests {
             403
         );
         let own = [("host", "localhost:7379"), ("origin", "http://localhost:7379")];
-        assert_eq!(check(&OPEN, "PUT", &own), Ok(Pass::default()));
+        assert_eq!(check(&OPEN, "PUT", &own), Ok(()));
     }
 
     #[test]
@@ -161,23 +144,6 @@ mod tests {
         assert_eq!(check(&OPEN, "GET", &disguised).unwrap_err().status, 403);
         let hosts = ["evil.example".to_owned()];
         let known = Gate { hosts: &hosts, ..OPEN };
-        assert_eq!(check(&known, "GET", &reading), Ok(Pass::default()));
-    }
-
-    #[test]
-    fn members_read_each_other() {
-        let members = ["127.0.0.1:8002".to_owned()];
-        let gate = Gate { members: &members, ..OPEN };
-        let host = ("host", "localhost:8001");
-        let pass = check(&gate, "GET", &[host, ("origin", "http://localhost:8002")]).unwrap();
-        assert_eq!(pass.readable_by.as_deref(), Some("http://localhost:8002"));
-        assert_eq!(
-            check(&gate, "GET", &[host, ("origin", "http://localhost:9999")]),
-            Ok(Pass::default())
-        );
-        assert_eq!(
-            check(&gate, "PUT", &[host, ("origin", "http://localhost:8002")]).unwrap_err().status,
-            403
-        );
+        assert_eq!(check(&known, "GET", &reading), Ok(()));
     }
 }

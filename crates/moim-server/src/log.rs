@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use moim_core::sort::CompactSort as _;
 use moim_runtime::metrics::Metric;
 use tracing::warn;
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
@@ -92,27 +91,7 @@ fn log_filter(wanted: &str) -> Result<Targets, ParseError> {
     if parts.is_empty() {
         return Ok(Targets::new().with_default(LevelFilter::INFO));
     }
-    let given: Targets = parts.join(",").parse()?;
-    let mut levels: Vec<_> = given.iter().collect();
-    // A later entry replaces an earlier one, so the name of the whole server must come first.
-    levels.compact_sort_by_key(|&(name, _)| name != "moim_server");
-    let levels = levels
-        .into_iter()
-        .flat_map(|(name, level)| targets(name).into_iter().map(move |target| (target, level)));
-    Ok(given.clone().with_targets(levels))
-}
-
-/// Returns the targets that a name in the filter selects. Filters that were written for 0.3.0 and earlier name the
-/// modules of all four server crates below `moim_server`.
-fn targets(name: &str) -> Vec<String> {
-    if name == "moim_server" {
-        return [name, "moim_runtime", "moim_resp", "moim_http"].map(str::to_owned).into();
-    }
-    let current = name.strip_prefix("moim_server::").map(|path| match path.split("::").next() {
-        Some("resp" | "http" | "server") => format!("moim_{path}"),
-        _ => format!("moim_runtime::{path}"),
-    });
-    current.into_iter().chain([name.to_owned()]).collect()
+    parts.join(",").parse()
 }
 
 #[cfg(test)]
@@ -140,30 +119,5 @@ mod tests {
             assert_eq!(finest(wanted), level, "{wanted:?}");
         }
         assert!(log_filter("moim_server=loud").is_err());
-    }
-
-    #[test]
-    fn the_module_names_of_earlier_releases_select_the_same_code() {
-        let modules = [
-            "moim_runtime::links::dial",
-            "moim_resp::worker",
-            "moim_http::listen",
-            "moim_server::session",
-        ];
-        for (wanted, expected) in [
-            ("moim_server=debug", [true; 4]),
-            ("info,moim_server::links=debug", [true, false, false, false]),
-            ("moim_server::resp::worker=debug", [false, true, false, false]),
-            ("debug,moim_server::http=off", [true, true, false, true]),
-            ("moim_server::server=debug,moim_server=warn", [false, false, false, true]),
-            ("moim_http=debug,moim_server=warn", [false, false, true, false]),
-        ] {
-            let filter = log_filter(wanted).unwrap();
-            assert_eq!(
-                modules.map(|module| filter.would_enable(module, &Level::DEBUG)),
-                expected,
-                "{wanted}"
-            );
-        }
     }
 }

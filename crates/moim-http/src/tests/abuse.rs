@@ -338,7 +338,7 @@ fn pages_of_other_sites_change_nothing() {
             server.address
         );
         let reply = server.send(member).await;
-        assert_eq!(reply.header("access-control-allow-origin"), Some("http://localhost:8001"));
+        assert_eq!((reply.status, reply.header("access-control-allow-origin")), (200, None));
     });
 }
 

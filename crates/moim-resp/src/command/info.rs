@@ -345,8 +345,6 @@ fn stats(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     lines.put("evicted_clients", counted.connections_overfull);
     lines.put("keyspace_hits", counted.hits);
     lines.put("keyspace_misses", counted.misses);
-    // Release 1 printed this field instead of the databases.
-    lines.put("moim_keys", "see DBSIZE");
     subscriptions(server, lines);
     lines.put("client_output_buffer_limit_disconnections", counted.subscribers_too_slow);
     lines.put("total_error_replies", counted.errors);

@@ -78,7 +78,7 @@ impl Node {
         let password = connection.secret()?;
         let open = |text: Option<&str>| {
             let address = match text {
-                Some(text) => host_and_port(text, listens).map_err(Trouble::usage)?,
+                Some(text) => host_and_port(text).map_err(Trouble::usage)?,
                 None => default_address(),
             };
             let client = Client::new(address, password.clone(), REQUEST_PATIENCE)
@@ -270,10 +270,8 @@ impl Node {
     }
 }
 
-/// Parses one address of `--addr`. A URL without a port has the port of its scheme.
-///
-/// A bare host has Moim's port. Versions before 0.4.0 used port 80, which is still used if only it `listens`.
-fn host_and_port(text: &str, listens: impl Fn(&str) -> bool) -> Result<String, String> {
+/// Parses one address of `--addr`. A bare host has Moim's port, and a URL without a port has the port of its scheme.
+fn host_and_port(text: &str) -> Result<String, String> {
     let expected =
         || format!("'{text}' is no address: HOST:PORT is expected, as {ADDRESS_DEFAULT}");
     let address = text.trim();
@@ -281,7 +279,7 @@ fn host_and_port(text: &str, listens: impl Fn(&str) -> bool) -> Result<String, S
         Some((scheme, rest)) => (scheme, rest.trim_end_matches('/')),
         None => ("http", address),
     };
-    let default_port = match scheme.to_ascii_lowercase().as_str() {
+    let scheme_port = match scheme.to_ascii_lowercase().as_str() {
         "http" => PORT_OF_HTTP,
         "https" => PORT_OF_HTTPS,
         _ => {
@@ -299,10 +297,8 @@ fn host_and_port(text: &str, listens: impl Fn(&str) -> bool) -> Result<String, S
             "'{address}' has no host: HOST:PORT is expected, such as 127.0.0.1:{address}"
         ));
     }
-    let with_port = |host: &str| {
-        let [own, web] = [PORT_OF_MOIM, default_port].map(|port| format!("{host}:{port}"));
-        if text.contains("://") || (!listens(&own) && listens(&web)) { web } else { own }
-    };
+    let port = if text.contains("://") { scheme_port } else { PORT_OF_MOIM };
+    let with_port = |host: &str| format!("{host}:{port}");
     if address.parse::<Ipv6Addr>().is_ok() {
         return Ok(with_port(&format!("[{address}]")));
     }
@@ -391,14 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_host_uses_port_80_if_only_that_port_listens() {
-        assert_eq!(host_and_port("balancer", |it| it == "balancer:80").unwrap(), "balancer:80");
-        assert_eq!(host_and_port("node", |_| true).unwrap(), "node:7379");
-    }
-
-    #[test]
     fn an_address_may_have_a_scheme_or_lack_a_port() {
-        let host_and_port = |text| host_and_port(text, |_| false);
         for (text, meant) in [
             ("10.0.0.1:7379", "10.0.0.1:7379"),
             ("10.0.0.1", "10.0.0.1:7379"),
