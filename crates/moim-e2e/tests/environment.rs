@@ -141,12 +141,6 @@ fn load_balancers_scrapers_and_shells_get_what_they_expect() -> Result<()> {
     let response = exchange(&format!("{head}Content-Length: 20000000\r\n\r\n"))?;
     ensure!(response.starts_with("http/1.1 413"), "{response}");
 
-    // Metrics in base units are exported together with their names from release 1.
-    for name in ["settled_lag_seconds", "settled_lag_milliseconds", "shed_ratio", "shed_per_mille"]
-    {
-        eventually("the metric is exported", || cluster.metric(1, &format!("moim_{name}")))?;
-    }
-
     cluster.moim(&["put", "temperature", "-5"])?.successful()?;
     let value = cluster.moim(&["get", "temperature"])?.successful()?.stdout;
     ensure!(value == "-5", "moim get printed {value}");

@@ -31,8 +31,6 @@ fn every_server_serves_every_key() -> Result<()> {
 /// Checks the naming rules of Prometheus and its linter: <https://prometheus.io/docs/practices/naming/>.
 #[test]
 fn metrics_follow_the_naming_rules_of_prometheus() -> Result<()> {
-    // These older names break the conventions. They remain, in addition to the correct names.
-    let first_names = ["moim_settled_lag_milliseconds", "moim_shed_per_mille"];
     let other_units = "milliseconds microseconds ms us minutes hours days mille percent kilobytes kib mib mb bits";
     let cluster = Cluster::start_with(1, in_memory)?;
     let text = cluster.get(1, "/metrics")?.text();
@@ -47,7 +45,7 @@ fn metrics_follow_the_naming_rules_of_prometheus() -> Result<()> {
         ensure!(name.split('_').all(|word| word != kind), "{name}");
         let has_other_unit =
             name.split('_').any(|it| other_units.split(' ').any(|unit| unit == it));
-        ensure!(first_names.contains(&name) || !has_other_unit, "{name}");
+        ensure!(!has_other_unit, "{name}");
         ensure!(name.chars().all(|it| matches!(it, 'a'..='z' | '0'..='9' | '_')), "{name}");
         ensure!(!["_count", "_sum", "_bucket"].iter().any(|end| name.ends_with(end)), "{name}");
     }

@@ -158,8 +158,10 @@ fn the_configuration_names_presets_and_a_restore_keeps_them() -> Result<()> {
     cluster.start_founders()?;
     run(&cluster, 1, "1", "RPUSH jobs first")?;
     cluster.kill(&[1, 2, 3])?;
-    cluster
-        .write_file("presets.toml", format!("{founded}3.preset = 'locks'\n4.preset = 'carts'"))?;
+    cluster.write_file(
+        "presets.toml",
+        format!("{founded}3.preset = 'locks'\n4.preset = 'siblings'"),
+    )?;
     cluster.restart(&[1, 2, 3])?;
     cluster.await_all_up(&[1, 2, 3])?;
     // After the founding, only the command makes a database sloppy.

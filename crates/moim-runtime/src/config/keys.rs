@@ -144,7 +144,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     },
     key!(
         node.engine,
-        "The storage engine. 'lsm' stores data on disk, in a commit log and sorted tables. 'memory' loses all data when the server stops, and is meant for experiments. 'auto' and 'rocksdb' are older names for 'lsm'."
+        "The storage engine. 'lsm' stores data on disk, in a commit log and sorted tables. 'memory' loses all data when the server stops, and is meant for experiments."
     ),
     key!(
         node.durability,

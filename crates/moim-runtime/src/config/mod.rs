@@ -14,6 +14,7 @@ mod environment;
 mod error;
 mod ineffective;
 mod keys;
+mod legacy;
 mod memory;
 mod namespaces;
 mod preset;
@@ -450,7 +451,8 @@ impl Config {
 
     /// Applies the settings of a TOML file.
     fn read_toml(&mut self, text: &str) -> Result<(), String> {
-        let tables = parse_toml(text)?;
+        let mut tables = parse_toml(text)?;
+        legacy::replace_retired_names(&mut tables);
         for (table, entries) in &tables {
             let known = keys::TABLES.contains(&table.as_str());
             let Some(entries) = entries.as_table().filter(|_| known) else {

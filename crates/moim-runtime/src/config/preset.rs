@@ -54,7 +54,7 @@ fn settings_of(preset: &Value, model: &Copies) -> Result<Vec<(&'static str, Valu
     let mut settings = match preset.as_str() {
         Some("sessions") => vec![("sloppy", true.into())],
         Some("cache") => vec![("when_full", "evict".into()), ("max_bytes", "1GiB".into())],
-        Some("siblings" | "carts") => {
+        Some("siblings") => {
             vec![("conflict", "siblings".into()), ("sloppy", true.into())]
         }
         Some("queue" | "locks") => {

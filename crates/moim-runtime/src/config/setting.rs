@@ -202,9 +202,9 @@ impl<T: Setting> Setting for Option<T> {
     }
 }
 
-/// Implements `Setting` for an enum. Each variant has one word, and may have aliases from earlier versions.
+/// Implements `Setting` for an enum. Each variant has one word.
 macro_rules! words {
-    ($type:ident { $($word:literal $(| $earlier:literal)* => $variant:ident),* }) => {
+    ($type:ident { $($word:literal => $variant:ident),* }) => {
         impl Setting for $type {
             fn show(&self) -> Value {
                 Value::String(match self { $(Self::$variant => $word),* }.to_owned())
@@ -212,7 +212,7 @@ macro_rules! words {
 
             fn read(value: &Value) -> Result<Self, String> {
                 match String::read(value)?.as_str() {
-                    $($word $(| $earlier)* => Ok(Self::$variant),)*
+                    $($word => Ok(Self::$variant),)*
                     _ => Err(concat!("one of", $(" '", $word, "'"),*, " is expected").to_owned()),
                 }
             }
@@ -220,7 +220,7 @@ macro_rules! words {
     };
 }
 
-words!(EngineKind { "lsm" | "auto" | "rocksdb" => Lsm, "memory" => Memory });
+words!(EngineKind { "lsm" => Lsm, "memory" => Memory });
 words!(PipelineOrder { "slot" => Slot, "transaction" => Transaction, "update" => Update, "full" => Full });
 words!(NamespaceOrder { "default" => Default, "slot" => Slot, "full" => Full });
 words!(PlainPortMode { "hybrid" => Hybrid, "standalone" => Standalone, "node" => Node });
@@ -229,23 +229,4 @@ words!(Mode { "off" => Off, "optional" => Optional, "required" => Required });
 words!(Conflict { "lww" => Lww, "siblings" => Siblings });
 words!(WhenFull { "reject" => Reject, "evict" => Evict });
 words!(Slots { "by-key" => ByKey, "one" => One });
-
-impl Setting for DurabilityKind {
-    fn show(&self) -> Value {
-        let name = match self {
-            Self::Sync => "sync",
-            Self::Interval => "interval",
-            Self::Os => "os",
-        };
-        Value::String(name.to_owned())
-    }
-
-    fn read(value: &Value) -> Result<Self, String> {
-        match String::read(value)?.as_str() {
-            "sync" => Ok(Self::Sync),
-            "interval" => Ok(Self::Interval),
-            "os" => Ok(Self::Os),
-            _ => Err("'sync', 'interval' or 'os' is expected".to_owned()),
-        }
-    }
-}
+words!(DurabilityKind { "sync" => Sync, "interval" => Interval, "os" => Os });

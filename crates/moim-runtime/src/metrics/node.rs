@@ -7,11 +7,11 @@ use super::{Metric, count};
 /// Defines `of_node` from rows of the form `field => kind(name, help)`. The function destructures
 /// [`NodeStats`] in full, so a new field does not compile until it has a row.
 macro_rules! node_metrics {
-    ($($field:ident => $($kind:ident($name:literal, $help:literal)),+;)*) => {
+    ($($field:ident => $kind:ident($name:literal, $help:literal);)*) => {
         /// The metrics of a node's own counters.
         pub fn of_node(stats: &NodeStats) -> Vec<Metric> {
             let NodeStats { $($field),* } = *stats;
-            vec![$($($kind($name, $help, $field)),+),*]
+            vec![$($kind($name, $help, $field)),*]
         }
     };
 }
@@ -39,9 +39,7 @@ node_metrics! {
     unavailable => counter("moim_unavailable_total", "Requests that failed because too few replicas answered.");
     timeouts => counter("moim_timeouts_total", "Requests that timed out.");
     overloaded => counter("moim_overloaded_total", "Requests rejected because of overload.");
-    shed_per_mille =>
-        thousandths("moim_shed_ratio", "Fraction of requests that this node currently rejects to shed load."),
-        gauge("moim_shed_per_mille", "The same as moim_shed_ratio, in thousandths.");
+    shed_per_mille => thousandths("moim_shed_ratio", "Fraction of requests that this node currently rejects to shed load.");
     expired => counter("moim_expired_total", "Requests from clients and peers that were dropped because their deadline had passed.");
 
     // Writes and reads.
@@ -104,9 +102,7 @@ node_metrics! {
     // Expiry, tombstones and vector clocks.
     expired_values => counter("moim_expired_values_total", "Values that expired. Only the first owner of a key counts it.");
     forgotten => counter("moim_forgotten_total", "Tombstones and expired versions that were reclaimed.");
-    settled_lag_ms =>
-        thousandths("moim_settled_lag_seconds", "Age that tombstones and expired values must reach before they are reclaimed. It grows while a member is unreachable."),
-        gauge("moim_settled_lag_milliseconds", "The same as moim_settled_lag_seconds, in milliseconds.");
+    settled_lag_ms => thousandths("moim_settled_lag_seconds", "Age that tombstones and expired values must reach before they are reclaimed. It grows while a member is unreachable.");
     forgotten_refused => counter("moim_forgotten_refused_total", "Versions rejected because they were superseded and reclaimed long ago.");
     clock_pairs_pruned => counter("moim_clock_pairs_pruned_total", "Pairs pruned from vector clocks that exceeded their size limit.");
     collections_shrunk => counter("moim_collections_shrunk_total", "Expired collections whose elements this node dropped while a member was absent.");

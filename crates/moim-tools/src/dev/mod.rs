@@ -21,12 +21,11 @@ mod wait;
 
 use std::path::PathBuf;
 
-use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Subcommand};
 use moim_api::duration::parse_ms;
 
 pub(crate) use self::members::{first_address, numbers};
-use self::plan::FORGETFUL;
+use self::plan::{ENGINE_DEFAULT, FORGETFUL};
 use crate::Ended;
 use crate::ending::Trouble;
 use crate::options::Output;
@@ -82,7 +81,7 @@ struct Wishes {
     #[arg(long, value_name = "NAME:KEY=VALUE,…")]
     namespace: Vec<String>,
     /// Where data is kept: on disk (lsm), or nowhere (memory) [default: lsm]
-    #[arg(long, value_name = "ENGINE", value_parser = engines())]
+    #[arg(long, value_name = "ENGINE", value_parser = [ENGINE_DEFAULT, FORGETFUL])]
     engine: Option<String>,
     /// Require TLS on all ports, with certificates that are created in DIR/tls. Use --tls=false to turn it off again
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -91,11 +90,6 @@ struct Wishes {
     /// finds it. Use --manual-repair=false to turn them on again
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     manual_repair: Option<bool>,
-}
-
-/// Engines of earlier versions can still be named.
-fn engines() -> PossibleValuesParser {
-    [PossibleValue::new("lsm").alias("rocksdb"), PossibleValue::new(FORGETFUL)].into()
 }
 
 /// The subcommands for an existing cluster.

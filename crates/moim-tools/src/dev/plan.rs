@@ -26,7 +26,7 @@ const MEMORY_VARIABLE: &str = "MOIM_NODE_MEMORY_BYTES";
 const DISK_LIMIT_VARIABLE: &str = "MOIM_NODE_DISK_USED_PERCENT_MAX";
 
 /// The engine that stores data on disk.
-const ENGINE_DEFAULT: &str = "lsm";
+pub(super) const ENGINE_DEFAULT: &str = "lsm";
 
 /// Copies in each data centre, if there are several.
 const COPIES_EACH: u16 = 3;
@@ -89,11 +89,6 @@ fn one() -> u16 {
     1
 }
 
-/// Maps an engine name of an earlier version to its current name.
-fn present(engine: &str) -> String {
-    if engine == FORGETFUL { engine.to_owned() } else { ENGINE_DEFAULT.to_owned() }
-}
-
 /// Adds each default namespace whose name the user has not used.
 fn with_default_namespaces(given: &[String]) -> Vec<String> {
     let is_free =
@@ -130,7 +125,7 @@ impl Plan {
     /// Applies the flags to the layout of an existing or a new cluster. Rejects changes of fixed properties.
     pub(super) fn settle(founded: Option<&Self>, wishes: &Wishes) -> Result<Self, Trouble> {
         let mut before = founded.cloned().unwrap_or_default();
-        before.engine = present(&before.engine);
+        before.replace_retired_names();
         // The memory engine does not keep the cluster record either, so its layout can change.
         let is_fixed = founded.is_some_and(Self::keeps);
         if !is_fixed {
@@ -171,7 +166,7 @@ impl Plan {
             } else {
                 with_default_namespaces(&wishes.namespace)
             },
-            engine: wishes.engine.as_deref().map_or_else(|| before.engine.clone(), present),
+            engine: wishes.engine.as_ref().unwrap_or(&before.engine).clone(),
         };
         let fixed = [
             ("shards", plan.shards.to_string(), before.shards.to_string()),
@@ -194,6 +189,16 @@ impl Plan {
                 "--base-port {}: the highest port would exceed 65535",
                 plan.base_port
             ))),
+        }
+    }
+
+    /// Replaces the names that a plan of an earlier release may store.
+    fn replace_retired_names(&mut self) {
+        if self.keeps() {
+            ENGINE_DEFAULT.clone_into(&mut self.engine);
+        }
+        for namespace in &mut self.namespaces {
+            *namespace = namespace.replace("preset=carts", "preset=siblings");
         }
     }
 
@@ -455,9 +460,13 @@ mod tests {
         let founded = Plan { nodes: 5, ..Plan::default() };
         let as_it_was = Plan::settle(Some(&founded), &Wishes::default()).unwrap();
         assert_eq!(as_it_was, founded);
-        let by_earlier = Plan { engine: "rocksdb".to_owned(), ..founded.clone() };
-        let wishes = Wishes { engine: Some("rocksdb".to_owned()), ..Wishes::default() };
-        assert_eq!(Plan::settle(Some(&by_earlier), &wishes).unwrap(), founded);
+        let stored = |engine: &str, preset: &str| Plan {
+            engine: engine.to_owned(),
+            namespaces: vec![format!("carts:preset={preset}")],
+            ..founded.clone()
+        };
+        let current = Plan::settle(Some(&stored("rocksdb", "carts")), &Wishes::default());
+        assert_eq!(current.unwrap(), stored("lsm", "siblings"));
         let larger = vec!["0:max_pair_bytes=2097152".to_owned()];
         let wishes = Wishes { namespace: larger.clone(), ..Wishes::default() };
         let raised = Plan::settle(Some(&founded), &wishes).unwrap().namespaces;

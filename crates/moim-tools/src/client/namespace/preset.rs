@@ -16,8 +16,7 @@ pub(super) enum Preset {
     Queue,
     /// The same settings as `queue`.
     Locks,
-    /// Keeps all concurrent values, for programs that merge them with MOIM.GET and MOIM.PUT. Its other name is `carts`.
-    #[value(alias = "carts")]
+    /// Keeps all concurrent values, for programs that merge them with MOIM.GET and MOIM.PUT.
     Siblings,
 }
 

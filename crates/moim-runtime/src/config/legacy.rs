@@ -1,0 +1,43 @@
+//! Reads the retired names in a `moim.toml` that was written for an earlier release.
+//!
+//! A stopped cluster must start with its stored file. Flags, variables and the HTTP API reject these names.
+
+use toml::{Table, Value};
+
+/// Replaces each retired name in a configuration file with the current one.
+pub(super) fn replace_retired_names(file: &mut Table) {
+    if let Some(engine) = file.get_mut("node").and_then(|node| node.get_mut("engine"))
+        && matches!(engine.as_str(), Some("auto" | "rocksdb"))
+    {
+        *engine = "lsm".into();
+    }
+    let namespaces = file.get_mut("cluster").and_then(|cluster| cluster.get_mut("namespaces"));
+    for (_, namespace) in namespaces.and_then(Value::as_table_mut).into_iter().flatten() {
+        if let Some(preset) = namespace.get_mut("preset")
+            && preset.as_str() == Some("carts")
+        {
+            *preset = "siblings".into();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{Config, EngineKind};
+
+    #[test]
+    fn only_a_file_may_have_retired_names() {
+        for engine in ["auto", "rocksdb"] {
+            let mut config = Config::default();
+            config.node.engine = EngineKind::Memory;
+            let file = format!("node.engine = '{engine}'\ncluster.namespaces.a.preset = 'carts'");
+            config.read_toml(&file).unwrap();
+            assert_eq!(config.node.engine, EngineKind::Lsm);
+            assert_eq!(config.cluster.namespaces[0].preset, "siblings");
+            assert!(config.set_from("--engine", "node.engine", engine).is_err());
+        }
+        let mut config = Config::default();
+        config.add_namespace("a:preset=carts").unwrap();
+        assert!(config.expand_presets().unwrap_err().to_string().contains("'siblings'"));
+    }
+}
