@@ -99,7 +99,7 @@ async fn await_withdrawal(site: &Site) -> Result<(), Refusal> {
         }
         if Instant::now() >= deadline {
             return Err(Kind::Timeout.because(format!(
-                "these changes are still queued: {}. A server that runs an older version keeps asking to join: stop it",
+                "these changes are still queued: {}. Try again, or stop the servers that ask to join",
                 left.join(", ")
             )));
         }

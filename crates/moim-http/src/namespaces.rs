@@ -41,7 +41,7 @@ pub(super) fn all(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
     let all = site.context.handle.view(|node| document::Namespaces {
         namespaces: node.namespaces().all().map(describe).collect(),
-        configured: Some(node.configured_namespaces().defined().map(describe).collect()),
+        configured: node.configured_namespaces().defined().map(describe).collect(),
         in_split: node
             .namespaces()
             .all()

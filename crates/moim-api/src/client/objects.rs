@@ -321,7 +321,7 @@ impl Client {
         self.put(path(&[b"namespaces", policy.name.as_bytes()], &[]), &settings)
     }
 
-    /// The values of `notify-keyspace-events` that are not empty, by namespace. Version 0.4.0 reports none.
+    /// The values of `notify-keyspace-events` that are not empty, by namespace.
     pub fn events(&self) -> Result<BTreeMap<String, String>, RequestError> {
         self.get(path(&[b"backup", b"source"], &[])).map(|source: Source| source.events)
     }
@@ -396,16 +396,11 @@ impl Client {
         if (200..300).contains(&reply.status) {
             return Ok(reply);
         }
-        let mut problem: Problem =
-            serde_json::from_slice(&reply.body).unwrap_or_else(|_| Problem {
-                status: reply.status,
-                detail: format!("the server answered with the HTTP status {}", reply.status),
-                ..Problem::default()
-            });
-        if problem.kind.ends_with(":no-such-path") {
-            "the node runs an older version of Moim: upgrade all nodes, then run `moim upgrade finish`"
-                .clone_into(&mut problem.detail);
-        }
+        let problem: Problem = serde_json::from_slice(&reply.body).unwrap_or_else(|_| Problem {
+            status: reply.status,
+            detail: format!("the server answered with the HTTP status {}", reply.status),
+            ..Problem::default()
+        });
         Err(RequestError::Rejected(Box::new(problem)))
     }
 }

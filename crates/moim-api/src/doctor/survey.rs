@@ -47,7 +47,7 @@ pub struct Answer {
     pub status: Status,
     /// The members as this server sees them.
     pub nodes: Vec<document::Node>,
-    /// Releases 1 and 2 do not report their time.
+    /// The offset of its clock, if it was measured.
     pub clock: Option<ClockOffset>,
 }
 

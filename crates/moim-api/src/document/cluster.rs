@@ -27,7 +27,7 @@ pub struct Namespace {
     /// How concurrent writes are resolved.
     #[cfg_attr(test, schemars(extend("enum" = ["lww", "siblings"])))]
     pub conflict: String,
-    /// How keys are assigned to slots. Versions before 0.3.0 omit it.
+    /// How keys are assigned to slots.
     #[cfg_attr(test, schemars(extend("enum" = ["by-key", "one"])))]
     #[serde(default = "by_key")]
     pub slots: String,
@@ -83,7 +83,7 @@ impl Namespace {
     }
 
     /// Whether an operator has made this a cache with a limit. By default, a backup leaves out the keys of such a cache.
-    /// Version 0.4.0 does not record a client's choice, so a numbered database never counts.
+    /// A numbered database never counts, because the data of version 0.4.0 does not record a client's choice.
     pub fn is_operators_cache(&self) -> bool {
         let is_clients = self.client_eviction.as_ref().is_some_and(|it| it.made_cache);
         self.evicts() && self.max_bytes.is_some() && !is_clients && self.name.parse::<u8>().is_err()
@@ -153,9 +153,8 @@ pub struct Namespaces {
     /// The namespaces in the order of their ids, numbered ones first.
     pub namespaces: Vec<Namespace>,
     /// The namespaces that the configuration defines, without later changes. A server that joins
-    /// must define the same. Version 0.1.0 omits it.
-    #[serde(default)]
-    pub configured: Option<Vec<Namespace>>,
+    /// must define the same.
+    pub configured: Vec<Namespace>,
     /// The figures of the namespaces that have a limit or are in use, by name.
     #[serde(default)]
     pub figures: BTreeMap<String, NamespaceFigures>,
@@ -194,13 +193,13 @@ pub struct NamespaceFigures {
 pub struct Status {
     /// The version of the program.
     pub version: String,
-    /// The commit that it was built from, or `unknown`. Versions before 0.4.0 omit it.
+    /// The commit that it was built from, or `unknown`.
     pub commit: Option<String>,
     /// This node's id.
     pub node: String,
     /// The cluster's id, once it is founded.
     pub cluster: Option<String>,
-    /// This server's setting `cluster.name`. Versions before 0.6.0 omit it.
+    /// This server's setting `cluster.name`.
     pub cluster_name: Option<String>,
     /// Whether all nodes of this server can serve. `/readyz` gives the same answer.
     pub ready: bool,
@@ -225,14 +224,13 @@ pub struct Status {
     /// Copies of the default namespace when all members are up. `redundancy` counts the live ones.
     pub copies: u8,
     /// The live copies, for each group of namespaces with the same owners. The first group includes
-    /// namespace 0. The list is empty before the node is in a cluster, and versions before
-    /// 0.3.0 omit it.
+    /// namespace 0. The list is empty before the node is in a cluster.
     pub redundancy: Vec<CopyCounts>,
     /// The removals of the last week that left partitions without a copy.
     pub losses: Vec<Loss>,
     /// How far this server is behind each other data centre, in milliseconds. The lag of a data
     /// centre is the maximum over its servers. It has every write that the other data centre
-    /// acknowledged longer ago than that. Versions before 0.6.0 omit it.
+    /// acknowledged longer ago than that.
     pub replication_lag_ms: BTreeMap<String, u64>,
     /// The number of named and numbered namespaces.
     pub namespaces: usize,
@@ -245,11 +243,11 @@ pub struct Status {
     /// The ring change that is in progress or requested, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ring_change: Option<RingChange>,
-    /// The feature level, once the cluster is founded. Versions before 0.3.0 omit it.
+    /// The feature level, once the cluster is founded.
     pub upgrade: Option<Upgrade>,
     /// This node's own data and traffic.
     pub local: Local,
-    /// The server's process. Versions before 0.3.0 omit it.
+    /// The server's process.
     pub server: Option<Server>,
     /// All running nodes of this server, including this one.
     pub shards: Vec<Shard>,
@@ -269,7 +267,7 @@ impl Status {
     pub fn version_in_words(&self) -> String {
         match &self.server {
             Some(server) => format!("{} (protocol {})", self.version, server.peer_protocol),
-            None => format!("{} (older protocol)", self.version),
+            None => self.version.clone(),
         }
     }
 }
@@ -311,7 +309,7 @@ pub struct Local {
     pub keys_estimate: u64,
     /// Bytes of tables on disk.
     pub disk_bytes: u64,
-    /// Bytes of the commit log that are not in tables yet. Versions before 0.4.0 omit it.
+    /// Bytes of the commit log that are not in tables yet.
     pub commit_log_bytes: Option<u64>,
     /// Disk space. At `low`, new values are rejected. At `exhausted`, writes wait.
     #[cfg_attr(test, schemars(extend("enum" = ["enough", "low", "exhausted"])))]
@@ -320,7 +318,7 @@ pub struct Local {
     pub disk_available_bytes: u64,
     /// The size of that file system.
     pub disk_size_bytes: u64,
-    /// How fast the usage of that file system has grown in the last half hour. Versions before 0.6.0 omit it.
+    /// How fast the usage of that file system has grown in the last half hour.
     pub disk_growth_bytes_per_hour: Option<u64>,
     /// When each remaining directory of damaged data was set aside, in Unix seconds.
     pub set_aside_s: Vec<u64>,
@@ -329,22 +327,22 @@ pub struct Local {
     pub blocked_partitions: u64,
     /// Whether it has lost its data, and no other member has sent it the cluster record yet.
     pub lost_cluster_record: bool,
-    /// The times since its start that it has found its disk to be an old copy. Versions before 0.6.0 omit it.
+    /// The times since its start that it has found its disk to be an old copy.
     pub old_disks: Option<u64>,
-    /// Those of them in which it had already served with that disk. Versions before 0.6.0 omit it.
+    /// Those of them in which it had already served with that disk.
     pub old_disks_served: Option<u64>,
-    /// The merges of disks from different moments that it has led since its start. Versions before 0.6.0 omit it.
+    /// The merges of disks from different moments that it has led since its start.
     pub old_disk_merges: Option<u64>,
     /// The number of its earlier starts in the last hour. It is 0 unless its previous run ended without a clean stop.
     /// Versions before 0.8.0 omit it.
     pub starts_before_crash: u64,
     /// Bytes of objects in memory.
     pub cache_bytes: u64,
-    /// The memory of its Merkle trees, and of the indexes and filters of its tables. Versions before 0.6.0 omit it.
+    /// The memory of its Merkle trees, and of the indexes and filters of its tables.
     pub index_bytes: Option<u64>,
-    /// Its share of `node.memory_bytes`. Versions before 0.6.0 omit it.
+    /// Its share of `node.memory_bytes`.
     pub memory_budget_bytes: Option<u64>,
-    /// The recent share of time in which writes waited for compactions, in percent. Versions before 0.6.0 omit it.
+    /// The recent share of time in which writes waited for compactions, in percent.
     pub compaction_wait_percent: Option<u64>,
     /// Reading commands of its clients per second, over the last ten seconds.
     pub reads_per_second: f64,
@@ -365,7 +363,7 @@ pub struct Local {
     pub settled_lag_ms: u64,
     /// The member that delays reclaiming them, if any.
     pub settled_held_back_by: Option<String>,
-    /// How far it is behind each other data centre, in milliseconds. Versions before 0.6.0 omit it.
+    /// How far it is behind each other data centre, in milliseconds.
     pub replication_lag_ms: BTreeMap<String, u64>,
     /// Hints kept for owners that are away.
     pub hints: u64,
@@ -373,8 +371,7 @@ pub struct Local {
     pub hints_bytes: u64,
     /// The age of the oldest hint.
     pub hints_oldest_ms: u64,
-    /// The keys that its anti-entropy exchanges have found to differ since it started. Versions
-    /// before 0.3.0 omit it.
+    /// The keys that its anti-entropy exchanges have found to differ since it started.
     pub exchanged_keys: Option<u64>,
     /// Running refills, repairs and handoffs of hints.
     #[serde(default)]
@@ -386,22 +383,20 @@ pub struct Local {
     pub memory_bytes: u64,
     /// The bytes that each of its parts uses, as in the metric `moim_memory_bytes`. Versions before 0.8.0 omit it.
     pub memory_parts: BTreeMap<String, u64>,
-    /// The recent share of time in which its thread ran or waited for a CPU, in percent. Versions before 0.5.0 omit it.
+    /// The recent share of time in which its thread ran or waited for a CPU, in percent.
     pub busy_percent: Option<u64>,
     /// How long inputs have recently waited for its thread, in microseconds. A busy thread has spare capacity until this
-    /// reaches about 1000. Versions before 0.7.0 omit it.
+    /// reaches about 1000.
     pub input_wait_us: Option<u64>,
     /// The recent CPU use of the process, in cores. Of the nodes of one server, only the first reports it.
     pub cpu_cores: Option<f64>,
-    /// Its Redis and Memcached connections. Versions before 0.4.0 omit it.
+    /// Its Redis and Memcached connections.
     pub connections: Option<u64>,
-    /// The settings whose limit on connections is reached, or has rejected a client in the last 20 seconds. Versions before
-    /// 0.7.0 omit it.
+    /// The settings whose limit on connections is reached, or has rejected a client in the last 20 seconds.
     pub reached_limits: Vec<String>,
     /// The clients that it has disconnected to free their buffers, if there were any. Versions before 0.8.0 omit it.
     pub stalled_clients: Option<StalledClients>,
     /// The time that its commits have taken in half of the last 20 seconds, in milliseconds. It is null if there were few.
-    /// Versions before 0.7.0 omit it.
     pub commit_ms: Option<u64>,
     /// Its part in consistent namespaces.
     pub groups: Groups,
@@ -475,7 +470,7 @@ pub struct Node {
     /// The version of the peer protocol that it speaks, such as `0x0106`, if it is connected.
     pub peer_protocol: Option<String>,
     /// The time that the answering node's pings to it have taken in six of the last 20 seconds, in milliseconds. It is null
-    /// if there were few, and for a member of the same server or of another data centre. Versions before 0.7.0 omit it.
+    /// if there were few, and for a member of the same server or of another data centre.
     pub ping_ms: Option<u64>,
     /// Its failure domain.
     pub machine: String,

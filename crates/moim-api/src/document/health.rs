@@ -70,7 +70,7 @@ pub struct Server {
     /// Whether the server accepts fewer client connections than configured, because that limit is
     /// too low.
     pub connections_reduced: bool,
-    /// The cores that the process may use, if that is known. Versions before 0.5.0 omit it.
+    /// The cores that the process may use, if that is known.
     pub cpu_limit_cores: Option<f64>,
     /// The server's use of TLS, if it is on.
     pub tls: Option<Tls>,
@@ -78,8 +78,7 @@ pub struct Server {
     pub access: Access,
     /// The nodes that have proven the cluster's secret to this server, but are not known to it as members.
     pub outsiders: Vec<Outsider>,
-    /// The settings that change the results or guarantees of requests, with their values as TOML. Versions before 0.7.0
-    /// omit it.
+    /// The settings that change the results or guarantees of requests, with their values as TOML.
     pub settings: BTreeMap<String, String>,
 }
 

@@ -61,7 +61,7 @@ pub struct Point {
     pub cache_hits: f64,
     /// The rate of objects that were looked up on disk.
     pub cache_misses: f64,
-    /// The CPU time of the processes per second, in cores. Versions before 0.4.0 omit this field and the next two.
+    /// The CPU time of the processes per second, in cores.
     pub cpu_cores: Option<f64>,
     /// The resident memory of the processes at the end of the period. Only Linux reports it.
     pub memory_bytes: Option<u64>,

@@ -45,7 +45,7 @@ pub struct Member {
 pub struct MemberReport {
     /// The version of its program.
     pub version: String,
-    /// The commit of its program. Versions before 0.4.0 omit it.
+    /// The commit of its program.
     pub commit: Option<String>,
     /// The members that it does not reach. Of the nodes of one server, only the first has this list.
     pub unreachable: Option<Vec<String>>,

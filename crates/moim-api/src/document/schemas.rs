@@ -64,7 +64,7 @@ fn generate() -> Map<String, Value> {
 }
 
 fn clean_up(schema: &mut Schema) {
-    // Defaults let the command line read responses of older servers. They are not part of the API.
+    // Defaults let the command line read the responses of the previous release. They are not part of the API.
     schema.remove("default");
     if let Some(Value::String(description)) = schema.get_mut("description") {
         *description = description.replace('\n', " ");

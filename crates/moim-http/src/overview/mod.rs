@@ -131,7 +131,6 @@ async fn gather(site: Rc<Site>, uses_tls: bool) -> Result<Cached, Refusal> {
             }
             let client = access.client(address, nodes);
             let server = Server::new(address, nodes, Answer::request(&client));
-            // Releases 1 and 2 have no history.
             let history = server.answer.as_ref().ok().and_then(|_| client.get(&path).ok());
             (server, history)
         });

@@ -28,14 +28,9 @@ fn member(seen: Node, survey: &Survey) -> Member {
     Member { seen, answers, report }
 }
 
-/// Finds a node in its server's status. Servers of the first release list no shards.
+/// Finds a node in its server's status.
 fn report(Answer { status, nodes, .. }: &Answer, node: &str) -> Option<MemberReport> {
-    let shard = status.shards.iter().find(|shard| shard.node == node);
-    let (ready, reason, local) = match shard {
-        Some(shard) => (shard.ready, &shard.reason, &shard.local),
-        None if status.node == node => (status.ready, &status.reason, &status.local),
-        None => return None,
-    };
+    let shard = status.shards.iter().find(|shard| shard.node == node)?;
     let missing =
         nodes.iter().filter(|seen| matches!(seen.state.as_str(), "unreachable" | "silent"));
     Some(MemberReport {
@@ -43,10 +38,10 @@ fn report(Answer { status, nodes, .. }: &Answer, node: &str) -> Option<MemberRep
         unreachable: (status.node == node).then(|| missing.map(|seen| seen.node.clone()).collect()),
         version: status.version.clone(),
         uptime_ms: status.uptime_ms,
-        ready,
-        reason: reason.clone(),
-        readiness_for_ms: shard.and_then(|shard| shard.readiness_for_ms),
-        local: local.clone(),
+        ready: shard.ready,
+        reason: shard.reason.clone(),
+        readiness_for_ms: shard.readiness_for_ms,
+        local: shard.local.clone(),
     })
 }
 

@@ -109,7 +109,7 @@ fn namespaces_are_shown() {
     with_server(|server| async move {
         let all: document::Namespaces = read(server.get("/v1/namespaces").await.json());
         assert_eq!(all.namespaces.len(), 17);
-        let configured = all.configured.unwrap();
+        let configured = all.configured;
         assert_eq!(configured.iter().map(|it| &it.name[..]).collect::<Vec<_>>(), ["carts"]);
         let carts: document::Namespace = read(server.get("/v1/namespaces/carts").await.json());
         assert_eq!(

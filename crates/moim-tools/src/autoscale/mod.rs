@@ -153,10 +153,8 @@ struct Said<'a> {
 
 impl Scaler {
     fn new(policy: Policy, node: &Node, json: bool, recommended: &Recommended) -> Self {
-        let mut cluster = Observer::new(node, policy.cores);
-        cluster.needs_input_wait = policy.input_wait_us_max > 0;
         Self {
-            cluster,
+            cluster: Observer::new(node, policy.cores),
             actor: Actor::new(policy.clone()),
             policy,
             samples: Vec::new(),

@@ -19,7 +19,7 @@ const AT_ONCE: usize = 32;
 /// Processor time of a process, in seconds.
 const CPU_METRIC: &str = "moim_process_cpu_seconds_total ";
 
-/// The number of cores that a process may use. Releases 1 and 2 do not report it.
+/// The number of cores that a process may use.
 const CPU_LIMIT_METRIC: &str = "moim_process_cpu_limit_cores ";
 
 /// The number of members whose addresses a new server gets. One suffices, but it may be down.
@@ -36,8 +36,6 @@ pub(super) struct Observer {
     /// The number of cores that count as 100 percent. If 0, it is one for each node of a server, or the server's CPU
     /// limit if that is lower.
     cores: u32,
-    /// Whether the policy uses the wait of inputs, which version 0.6.0 does not report.
-    pub(super) needs_input_wait: bool,
     /// Each server's CPU time in the previous sample.
     cpu: BTreeMap<String, Cpu>,
     nodes: Nodes,
@@ -61,7 +59,7 @@ impl Observer {
     pub(super) fn new(node: &Node, cores: u32) -> Self {
         let node = node.beside(node.address().to_owned(), PATIENCE);
         let (others, cpu, nodes) = (Vec::new(), BTreeMap::new(), Nodes::default());
-        Self { node, others, began: Instant::now(), cores, needs_input_wait: false, cpu, nodes }
+        Self { node, others, began: Instant::now(), cores, cpu, nodes }
     }
 
     /// A node that answered the last time.
@@ -198,9 +196,6 @@ impl Observer {
         if !is_ready || locals.len() < nodes {
             return Err("does not serve yet");
         }
-        if self.needs_input_wait && locals.iter().any(|it| it.input_wait_us.is_none()) {
-            return Err("does not report the wait of its inputs; upgrade it");
-        }
         let before = before.filter(|before| before.seconds <= cpu.seconds);
         let before = before.ok_or("has not been observed long enough to measure its load")?;
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
@@ -264,10 +259,7 @@ fn answer(node: &Node) -> Option<Answer> {
     let seconds = value(CPU_METRIC)?;
     let limit_cores = value(CPU_LIMIT_METRIC).filter(|&cores: &f64| cores > 0.0);
     let is_ready = status.ready && status.shards.iter().all(|shard| shard.ready);
-    let locals = match status.shards.len() {
-        0 => vec![status.local],
-        _ => status.shards.into_iter().map(|shard| shard.local).collect(),
-    };
+    let locals = status.shards.into_iter().map(|shard| shard.local).collect();
     Some(Answer { locals, is_ready, cpu: Cpu { at, seconds, limit_cores } })
 }
 
@@ -346,7 +338,6 @@ mod tests {
                 namespace(within("seoul", 2), Some(within("seoul", 4))),
                 namespace(within("oregon", 1), None),
             ],
-            configured: None,
             ..Namespaces::default()
         };
         assert_eq!(copies(&all), 4);

@@ -106,11 +106,6 @@ impl Recover {
         let path =
             path(&[b"cluster", b"recover"], &[(mode, Some("true")), ("lost", lost.as_deref())]);
         let reply = node.call(Call { method: Method::POST, path, ..Call::default() })?;
-        if reply.status == 404 && lost.is_none() {
-            return Err(node.as_asked(Trouble::failed(
-                "the node that answered runs an older version, which cannot recover a cluster: upgrade every survivor first",
-            )));
-        }
         node.document(&reply)
     }
 }
@@ -161,9 +156,7 @@ fn await_data(node: &Node, recovery: &Recovery) -> Result<(), Trouble> {
 fn unfinished_work(member: &Member) -> Option<String> {
     let node = &member.seen.node;
     let Some(report) = &member.report else {
-        // A connected server that sends no report runs an earlier release, which keeps no damaged data.
-        return (!member.answers || member.seen.state != "up")
-            .then(|| format!("node {node} does not answer"));
+        return Some(format!("node {node} does not answer"));
     };
     let refills = report.local.transfers.iter().filter(|it| it.reason == "refill");
     let partitions = refills.map(|it| it.left).fold(report.local.blocked_partitions, u64::max);

@@ -31,9 +31,9 @@ impl Scrub {
         let node = Node::single(&self.connection)?;
         let before: Status = node.get("/v1/status")?;
         if before.shards.iter().all(|shard| shard.scrub.is_none()) {
-            return Err(node.as_asked(Trouble::failed(
-                "this server cannot scrub: it needs version 0.5.0 or later, and the engine lsm",
-            )));
+            return Err(
+                node.as_asked(Trouble::failed("this server cannot scrub: it needs the engine lsm"))
+            );
         }
         let reply = node.call(Call {
             method: Method::POST,

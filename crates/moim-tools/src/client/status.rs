@@ -168,14 +168,9 @@ fn members(asked: &Node, own: &document::Status) -> Result<Vec<Member>, Trouble>
     Ok(nodes.iter().map(member).collect())
 }
 
-/// Finds a node's report in its server's status. A version without shards describes only the node
-/// that answers.
+/// Finds a node's report in its server's status.
 fn shard_of(status: &document::Status, node: &str) -> Option<Shard> {
-    let own = || {
-        let (local, reason) = (status.local.clone(), status.reason.clone());
-        (status.node == node).then(|| Shard { local, reason, ..Shard::default() })
-    };
-    status.shards.iter().find(|shard| shard.node == node).cloned().or_else(own)
+    status.shards.iter().find(|shard| shard.node == node).cloned()
 }
 
 fn summary(status: &document::Status, members: &[Member]) -> String {
@@ -281,12 +276,7 @@ fn copies_in_words(status: &document::Status) -> Vec<String> {
     let listed: Vec<_> = status.redundancy.iter().filter(has_available).collect();
     match listed.as_slice() {
         [] if !status.redundancy.is_empty() => Vec::new(),
-        [] if status.cluster.is_none() => vec!["none yet".to_owned()],
-        [] => vec![format!(
-            "{} of {} if all nodes are up; this node runs an older version, which does not count \
-             live copies",
-            status.copies, status.copies_wanted
-        )],
+        [] => vec!["none yet".to_owned()],
         [only] => vec![copies::describe(only)],
         groups => {
             let line = |counts: &document::CopyCounts| {
@@ -486,16 +476,10 @@ mod tests {
             local: local(keys),
             ..Default::default()
         };
-        let mut status = document::Status {
-            node: "a".to_owned(),
-            local: local(1),
-            shards: vec![shard("a", 1), shard("b", 2)],
-            ..Default::default()
-        };
+        let status =
+            document::Status { shards: vec![shard("a", 1), shard("b", 2)], ..Default::default() };
         let keys = |status: &_, node| shard_of(status, node).map(|shard| shard.local.keys_estimate);
         assert_eq!((keys(&status, "b"), keys(&status, "c")), (Some(2), None));
-        status.shards.clear();
-        assert_eq!((keys(&status, "a"), keys(&status, "b")), (Some(1), None));
     }
 
     #[test]

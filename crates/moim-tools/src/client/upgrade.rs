@@ -34,11 +34,6 @@ impl Upgrade {
         };
         let node = Node::choose(&connection)?;
         let reply = node.call(Call { method, path: path.to_owned(), ..Call::default() })?;
-        if reply.status == 404 {
-            return Err(node.as_asked(Trouble::failed(
-                "the node that answered runs an older version, which has no feature levels: upgrade it, or ask another node",
-            )));
-        }
         let upgrade: document::Upgrade = node.document(&reply)?;
         if node.json() {
             print::json(&upgrade)?;

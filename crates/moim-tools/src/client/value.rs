@@ -121,7 +121,6 @@ impl Get {
         let parameters = [("r", self.r.as_deref()), ("timeout", self.patience.timeout.as_deref())];
         let path = place(&self.namespace, &self.key, &parameters);
         let reply = node.call_again(Call { path, ..Call::default() })?;
-        // A node of release 2 has only strings, and does not name the type.
         let is_collection = reply.header("x-moim-type").is_some_and(|kind| kind != "string");
         match reply.status {
             200 if is_collection => collection(&node, &self.key, &reply),

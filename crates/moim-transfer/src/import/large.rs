@@ -16,7 +16,7 @@ use super::packed::Packed;
 use crate::pieces::Visit;
 use crate::rows::excerpt;
 use crate::value::{self, VALUE_BYTES_MAX};
-use crate::{Error, ErrorKind, Job, Result, text};
+use crate::{Error, Job, Result, text};
 
 /// A collection with more bytes is sent in parts, if its namespace accepts them.
 pub(super) const WHOLE_BYTES_MAX: usize = 32 << 20;
@@ -219,11 +219,9 @@ impl LargeValue {
             }
             Ok(())
         };
-        match self.for_each_part(|part| send(part, false)).and_then(|_| send(Bytes::new(), true)) {
-            // A server of release 3 cannot decode a part.
-            Err(error) if index == 0 && error.kind() == ErrorKind::Failed => Ok(None),
-            sent => sent.map(|()| (index > 1).then_some(written)),
-        }
+        self.for_each_part(|part| send(part, false))?;
+        send(Bytes::new(), true)?;
+        Ok((index > 1).then_some(written))
     }
 }
 

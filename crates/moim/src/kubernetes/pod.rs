@@ -33,7 +33,7 @@ impl Pod {
     pub(super) fn ordinal_of(&self, address: &str) -> Option<u32> {
         let (host, _port) = address.rsplit_once(':')?;
         let (_, ordinal) = split_name(host.split('.').next()?)?;
-        // The manifests of release 2 advertise the short name.
+        // A cluster record that release 2 has stored has the short name.
         let short = format!("{0}-{ordinal}.{0}", self.set);
         (host == self.host(ordinal) || host == short).then_some(ordinal)
     }

@@ -22,15 +22,6 @@ const DELETIONS_KEPT_MS_MAX: u64 = 600_000;
 /// Reports partitions that lack copies.
 pub(super) fn copies(survey: &Survey) -> Vec<Finding> {
     let status = &survey.best.status;
-    if status.redundancy.is_empty() && status.cluster.is_some() {
-        let problem =
-            "The copies were not counted, because the node that was asked runs an older version.";
-        return vec![Finding::note(
-            Check::Copies,
-            problem,
-            "Upgrade it, or name an upgraded node with --addr.",
-        )];
-    }
     let has_refills = survey.answers().any(|(_, answer)| super::servers::is_refilling(answer));
     let of_group = |counts| {
         [

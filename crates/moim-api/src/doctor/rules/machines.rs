@@ -44,12 +44,9 @@ const DISK_REMEDY: &str = "Free space on that file system, enlarge it, delete ke
 const CLOCK_REMEDY: &str = "Correct that machine's clock and keep it synchronised with NTP \
      (docs/runbooks/wrong-clock.md).";
 
-/// The figures of each of a server's nodes. Servers of the first release list no shards.
+/// The figures of each of a server's nodes.
 pub(super) fn locals(answer: &Answer) -> Vec<&Local> {
-    match answer.status.shards.as_slice() {
-        [] => vec![&answer.status.local],
-        shards => shards.iter().map(|shard| &shard.local).collect(),
-    }
+    answer.status.shards.iter().map(|shard| &shard.local).collect()
 }
 
 /// Reports disks that are full or nearly full, and damaged data that was set aside.

@@ -48,15 +48,9 @@ impl Add {
         let node = Node::choose(&self.connection)?;
         let weight = self.weight.map(|weight| weight.to_string());
         let parameters = [("weight", weight.as_deref()), ("force", self.force.then_some("true"))];
-        let mut plan: RingPlan = node.get(&path(&[b"ring", b"plan"], &parameters))?;
+        let plan: RingPlan = node.get(&path(&[b"ring", b"plan"], &parameters))?;
         let nodes: Nodes = node.get("/v1/nodes")?;
         let namespaces: document::Namespaces = node.get("/v1/namespaces")?;
-        if plan.credentials.is_none() && node.password().is_some() {
-            // Release 2 does not report its credentials, but this command needed a password.
-            let password_file = Some(String::new());
-            plan.credentials =
-                Some(document::Credentials { password_file, peer_secret_file: None });
-        }
         let credentials = credentials(&plan, is_local(&nodes));
         let tls =
             tls_flags(node.get::<document::Status>("/v1/status")?.server.and_then(|it| it.tls));
@@ -130,12 +124,7 @@ pub(crate) fn command(
         words.push("--advertise ITS_ADDRESS".to_owned());
     }
     words.extend(weight.map(|weight| format!("--weight {weight}")));
-    if let Some(configured) = &namespaces.configured {
-        words.extend(configured.iter().map(namespace));
-    } else {
-        let named = namespaces.namespaces.iter().filter(|it| it.name.parse::<u8>().is_err());
-        words.extend(named.map(namespace));
-    }
+    words.extend(namespaces.configured.iter().map(namespace));
     words.join(" ")
 }
 
@@ -151,18 +140,17 @@ fn credentials(plan: &RingPlan, is_local: bool) -> String {
             format!("'{}'", path.replace('\'', r"'\''"))
         }
     };
-    let password = match plan.credentials.as_ref().map(|it| &it.password_file) {
-        Some(Some(path)) => format!(" --password-file {}", file(path, "PASSWORD_FILE")),
-        _ if is_local => String::new(),
+    let document::Credentials { password_file, peer_secret_file } =
+        plan.credentials.clone().unwrap_or_default();
+    let password = match password_file {
+        Some(path) => format!(" --password-file {}", file(&path, "PASSWORD_FILE")),
+        None if is_local => String::new(),
         // A server refuses to listen beyond its machine without a password, unless this is set.
-        Some(None) => " --set node.allow_insecure=true".to_owned(),
-        // Release 2 does not report its credentials.
-        None => " --password-file PASSWORD_FILE".to_owned(),
+        None => " --set node.allow_insecure=true".to_owned(),
     };
-    let secret = plan.credentials.as_ref().and_then(|it| it.peer_secret_file.as_ref());
     password
-        + &secret.map_or(String::new(), |path| {
-            format!(" --set node.peer_secret_file={}", file(path, "SECRET_FILE"))
+        + &peer_secret_file.map_or(String::new(), |path| {
+            format!(" --set node.peer_secret_file={}", file(&path, "SECRET_FILE"))
         })
 }
 
@@ -265,7 +253,7 @@ mod tests {
             namespace(&locks),
             "--namespace carts:mode=consistent,slots=one,n=3,max_pair_bytes=1"
         );
-        let mut namespaces = document::Namespaces { namespaces: vec![carts], ..Default::default() };
+        let mut namespaces = document::Namespaces { configured: vec![carts], ..Default::default() };
         let mut nodes = three();
         let here = command(&nodes, &namespaces, Some(200));
         assert!(here.contains("--join 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003 "), "{here}");
@@ -275,7 +263,7 @@ mod tests {
         ));
         assert_eq!(place(&nodes), "");
         // The namespace was created at run time, so the new server learns it from the members.
-        namespaces.configured = Some(Vec::new());
+        namespaces.namespaces = std::mem::take(&mut namespaces.configured);
         assert!(command(&nodes, &namespaces, None).ends_with("--listen-peer 127.0.0.1:9004"));
         nodes.nodes[1].zone = "host:db2".to_owned();
         assert_eq!(place(&nodes), "");

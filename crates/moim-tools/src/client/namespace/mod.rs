@@ -6,7 +6,7 @@ mod tables;
 
 use clap::{Args, Subcommand};
 use moim_api::client::Method;
-use moim_api::document::{self, ChangedNamespace, Namespaces, RingPlan};
+use moim_api::document::{ChangedNamespace, Namespaces, RingPlan};
 use serde_json::Value;
 
 use self::preset::Preset;
@@ -159,12 +159,7 @@ impl Change {
 
     fn put(&self, node: &Node, only_creates: bool) -> Ended {
         let preset = self.preset.map(|it| ("preset".to_owned(), it.name().into()));
-        let mut settings = Value::Object(preset.into_iter().chain(self.settings.clone()).collect());
-        if only_creates && self.preset.is_some() {
-            let model: document::Namespace = node.get("/v1/namespaces/0")?;
-            settings = preset::expanded(settings, &model.next_n.unwrap_or(model.n))
-                .map_err(|why| node.as_asked(Trouble::failed(why)))?;
-        }
+        let settings = Value::Object(preset.into_iter().chain(self.settings.clone()).collect());
         let path = self.checks.path(&self.name);
         let body = settings.to_string().into_bytes();
         let reply =

@@ -1,9 +1,6 @@
 //! The values of `--for`.
 
 use clap::ValueEnum;
-use moim_api::document::Copies;
-use moim_runtime::config::expand_preset;
-use serde_json::Value;
 
 /// The purpose of a namespace.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -24,12 +21,4 @@ impl Preset {
     pub(super) fn name(self) -> String {
         self.to_possible_value().expect("no preset is hidden").get_name().to_owned()
     }
-}
-
-/// Replaces a new namespace's `preset` with its settings, because version 0.5.0 lacks that key.
-pub(super) fn expanded(settings: Value, model: &Copies) -> Result<Value, String> {
-    let model = model.to_string().parse().map_err(|error| format!("n of namespace 0: {error}"))?;
-    let mut table = serde_json::from_value(settings).map_err(|error| error.to_string())?;
-    expand_preset(&mut table, &model, None)?;
-    serde_json::to_value(table).map_err(|error| error.to_string())
 }

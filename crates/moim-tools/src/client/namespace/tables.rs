@@ -123,8 +123,7 @@ fn rows(namespaces: &[document::Namespace]) -> Vec<Vec<String>> {
     ];
     let mut rows = vec![heading.map(str::to_owned).to_vec()];
     rows.extend(namespaces.iter().map(row));
-    // The last four columns are left out while they have only defaults, so scripts that read the table of
-    // release 2 go on working.
+    // The last four columns are left out while they have only defaults, which keeps the table narrow.
     let unused = if namespaces.iter().any(|namespace| namespace.refresh_slack_percent.is_some()) {
         0
     } else if namespaces.iter().any(|namespace| namespace.when_full.is_some()) {

@@ -14,7 +14,6 @@ mod snapshot;
 mod start;
 mod unchanged;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -115,7 +114,7 @@ pub fn create(
     // These are read first, so that a user without the rights fails before the keys are copied.
     let is_whole = scope.namespace.is_none() && !scope.keys_only;
     let shared = is_whole.then(|| read_shared(database)).transpose()?;
-    let events = read_events(database, job)?;
+    let events = database.events()?;
     let swaps = last_swaps(database, &policies, options)?;
     let start = Start::begin(place, scope, swaps, options, job)?;
     let mut copier = Copier::new(database, place, options, job, &start);
@@ -184,17 +183,6 @@ fn copy_cache(mut copier: Copier<'_>, name: &str) -> Result<(Vec<Segment>, bool)
     let segments = copier.copy(name, false)?;
     let is_partial = segments.iter().any(|segment| segment.incomplete);
     Ok((segments.into_iter().map(|it| Segment { incomplete: false, ..it }).collect(), is_partial))
-}
-
-/// Reads `notify-keyspace-events`. An old server does not report it, which must not prevent the backup.
-fn read_events(database: &dyn Database, job: &Job) -> Result<BTreeMap<String, String>> {
-    match database.events() {
-        Err(error) if error.kind() == ErrorKind::Failed => {
-            job.progress.note(&format!("warning: notify-keyspace-events is not saved: {error}"));
-            Ok(BTreeMap::new())
-        }
-        events => events,
-    }
 }
 
 /// Fails if the backup lacks a snapshot.

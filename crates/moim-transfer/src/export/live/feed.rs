@@ -59,7 +59,7 @@ pub(super) struct Feed {
 impl Feed {
     /// Returns when every later change will be collected. The first changes have a gap.
     pub(super) fn start(
-        mut connection: Connection,
+        connection: Connection,
         stop: Interrupt,
         prefix: &[u8],
         directory: &Path,
@@ -74,14 +74,9 @@ impl Feed {
             failure: OnceLock::new(),
             stop,
         });
-        let mut tracking = command(&[b"CLIENT", b"TRACKING", b"ON", b"BCAST", b"PREFIX", prefix]);
-        // The target expires keys by itself. Version 0.6.0 rejects this option.
-        if !matches!(
-            connection.call(&[b"CLIENT", b"TRACKING", b"OFF", b"OWNEXPIRY"])?,
-            Reply::Error(_)
-        ) {
-            tracking.push(b"OWNEXPIRY".to_vec());
-        }
+        // The target expires keys by itself.
+        let tracking =
+            command(&[b"CLIENT", b"TRACKING", b"ON", b"BCAST", b"PREFIX", prefix, b"OWNEXPIRY"]);
         let mut listener = Listener { connection, shared: Arc::clone(&shared), progress };
         listener.run(&[command(&[b"HELLO", b"3"]), tracking])?;
         let ((commands, asked), (answer, answered)) = (mpsc::channel(), mpsc::channel());

@@ -279,11 +279,10 @@ fn mixed_versions_and_an_unfinished_upgrade_are_reported() {
     survey.best.status.upgrade =
         Some(Upgrade { level: 1, latest_level: 2, can_finish: true, ..Upgrade::default() });
     assert_findings(&survey, &[(Note, Check::Versions, "`moim upgrade finish`")]);
-    // Release 2 has the same version number, and describes no server.
-    answer(&mut survey, 2).status.server = None;
+    "0x0107".clone_into(&mut process(&mut survey, 2).peer_protocol);
     assert_findings(
         &survey,
-        &[(Warning, Check::Versions, "1.0.0 (older protocol) on 10.0.0.2:7379")],
+        &[(Warning, Check::Versions, "1.0.0 (protocol 0x0107) on 10.0.0.2:7379")],
     );
 }
 

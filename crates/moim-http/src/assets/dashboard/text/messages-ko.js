@@ -68,10 +68,6 @@ export const SENTENCES = {
     "{0} 명령으로 어느 노드 때문인지 확인한 뒤 {1} 명령을 실행하세요.",
 
   // Copies, zones and transfers
-  "The copies were not counted, because the node that was asked runs an older version.":
-    "요청을 받은 노드가 이전 버전이어서 복제본을 세지 못했습니다.",
-  "Upgrade it, or name an upgraded node with --addr.":
-    "그 노드를 업그레이드하거나 --addr로 업그레이드된 노드를 지정하세요.",
   "{} of {} partitions of {} have only owners that are refilling or down.":
     "{2}의 파티션 {1}개 중 {0}개는 담당 노드가 모두 데이터를 다시 채우는 중이거나 내려가 있습니다.",
   "Their keys cannot be read yet.": "해당 키는 아직 읽을 수 없습니다.",
@@ -465,7 +461,6 @@ export const PHRASES = {
   "The servers of data centre {}": "{0} 데이터 센터의 서버",
   "{} is set on {}": "{1}의 값은 {0}",
   "{} (protocol {}) on {}": "{2}의 버전은 {0}(프로토콜 {1})",
-  "{} (older protocol) on {}": "{1}의 버전은 {0}(이전 프로토콜)",
   "node {} at {}, {}": "{0}({1}), {2}",
   "node {} at {}": "{0}({1})",
   "copy of consistent groups": "일관성 그룹 복사",
