@@ -170,7 +170,7 @@ fn wrong_values_say_what_is_expected() {
         ),
         (
             "[node]\ndurability = 'none'",
-            "durability = \"none\": 'sync', 'interval' or 'os' is expected",
+            "durability = \"none\": one of 'sync' 'interval' 'os' is expected",
         ),
         ("[node]\ndurability_interval_ms = 0", "node.durability_interval_ms: must be 1 to 60000"),
         ("[node]\nlog_rest_ms = 1999", "node.log_rest_ms: must be at least 2000"),

@@ -125,7 +125,6 @@ impl Plan {
     /// Applies the flags to the layout of an existing or a new cluster. Rejects changes of fixed properties.
     pub(super) fn settle(founded: Option<&Self>, wishes: &Wishes) -> Result<Self, Trouble> {
         let mut before = founded.cloned().unwrap_or_default();
-        before.replace_retired_names();
         // The memory engine does not keep the cluster record either, so its layout can change.
         let is_fixed = founded.is_some_and(Self::keeps);
         if !is_fixed {
@@ -193,7 +192,7 @@ impl Plan {
     }
 
     /// Replaces the names that a plan of an earlier release may store.
-    fn replace_retired_names(&mut self) {
+    pub(super) fn replace_retired_names(&mut self) {
         if self.keeps() {
             ENGINE_DEFAULT.clone_into(&mut self.engine);
         }
@@ -465,8 +464,9 @@ mod tests {
             namespaces: vec![format!("carts:preset={preset}")],
             ..founded.clone()
         };
-        let current = Plan::settle(Some(&stored("rocksdb", "carts")), &Wishes::default());
-        assert_eq!(current.unwrap(), stored("lsm", "siblings"));
+        let mut old = stored("rocksdb", "carts");
+        old.replace_retired_names();
+        assert_eq!(old, stored("lsm", "siblings"));
         let larger = vec!["0:max_pair_bytes=2097152".to_owned()];
         let wishes = Wishes { namespace: larger.clone(), ..Wishes::default() };
         let raised = Plan::settle(Some(&founded), &wishes).unwrap().namespaces;

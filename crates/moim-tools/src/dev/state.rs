@@ -74,12 +74,16 @@ impl Home {
     pub(super) fn read(&self) -> Result<Option<State>, Trouble> {
         let path = self.directory.join(STATE_FILE);
         match fs::read(&path) {
-            Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|error| {
-                Trouble::failed(format!(
-                    "{} is damaged ({error}): stop all nodes, then delete the file",
-                    path.display()
-                ))
-            }),
+            Ok(text) => {
+                let mut state: State = serde_json::from_slice(&text).map_err(|error| {
+                    Trouble::failed(format!(
+                        "{} is damaged ({error}): stop all nodes, then delete the file",
+                        path.display()
+                    ))
+                })?;
+                state.plan.replace_retired_names();
+                Ok(Some(state))
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(fault(&path, &error)),
         }
