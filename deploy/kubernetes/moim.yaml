@@ -1,5 +1,5 @@
 # Generated from deploy/helm/moim by scripts/render-kubernetes. See docs/operations/kubernetes.md.
-# Replace the image and the size of the volumes. A new cluster needs the two Secrets of that page. If you applied the file of release 2, read that page first.
+# Replace the image and the size of the volumes. A new cluster needs the two Secrets of that page.
 ---
 apiVersion: v1
 kind: ServiceAccount

@@ -51,7 +51,7 @@ const BUILD_FILES: &str = r#"
 #[ignore = "release"]
 fn the_released_image_runs_alone_and_under_compose() -> Result<()> {
     let docker = Docker::start()?;
-    image::build(&docker.host, &moim_binary()?, VERSION, &[])?;
+    image::build(&docker.host, &moim_binary()?, VERSION)?;
     docker.step(&format!("docker load -i \"$HOME/images/moim-{VERSION}.tar\""))?;
     docker.run_one_server()?;
 

@@ -10,16 +10,14 @@ use crate::deployment::host::Host;
 /// The tag that the chart, the Compose file and the manual use.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Writes the image `moim:TAG` to `images/moim-TAG.tar`. It also gets this machine's `tools`.
-pub(crate) fn build(host: &Host, program: &Path, tag: &str, tools: &[&str]) -> Result<()> {
+/// Writes the image `moim:TAG` to `images/moim-TAG.tar`.
+pub(crate) fn build(host: &Host, program: &Path, tag: &str) -> Result<()> {
     ["jq", "readelf", "umoci"].into_iter().try_for_each(needs::program)?;
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let script = format!(
         r#"mkdir -p images; install -D '{}' root/usr/local/bin/moim
-           for tool in {}; do cp "$(command -v $tool)" root/usr/local/bin/; done
            '{}' root {tag} unknown {architecture} images/moim-{tag}.tar; rm -r root"#,
         program.display(),
-        tools.join(" "),
         checkout().join("scripts/image").display()
     );
     host.shell(&script).map(drop)

@@ -7,7 +7,7 @@
 {{ if eq (.Values.listenAddress | default "") "::" }}[::]{{ else }}0.0.0.0{{ end }}
 {{- end }}
 
-{{/* Labels of an object. Selectors use only `app`, which the manifests of release 2 chose and which cannot change. */}}
+{{/* Labels of an object. Selectors use only `app`, and Kubernetes does not let them change. */}}
 {{- define "moim.labels" -}}
 app.kubernetes.io/name: moim
 app.kubernetes.io/instance: {{ .Release.Name }}

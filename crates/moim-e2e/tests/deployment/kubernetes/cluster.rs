@@ -46,7 +46,7 @@ impl Kubernetes {
         }
         let host = Host::enter("kubernetes", PACKAGES)?;
         machines::prepare(&host)?;
-        image::build(&host, &moim_binary()?, image::VERSION, &[])?;
+        image::build(&host, &moim_binary()?, image::VERSION)?;
         Ok(Self { host })
     }
 

@@ -1,17 +1,12 @@
 //! The manifests in `deploy/kubernetes`, and the move from them to the chart.
 
 use anyhow::{Result, ensure};
-use moim_e2e::needs;
 
-use crate::deployment::host::Host;
-use crate::deployment::kubernetes::cluster::{Kubernetes, await_log, node_of, object};
+use crate::deployment;
+use crate::deployment::kubernetes::cluster::{Kubernetes, await_log, node_of};
 use crate::deployment::kubernetes::documented;
 use crate::deployment::kubernetes::servers::Servers;
-use crate::deployment::load::{Load, PASSWORD};
-use crate::deployment::{self, image, text};
-
-/// The programs that the pods of release 2 run besides the server.
-const RELEASE_2_TOOLS: [&str; 5] = ["sh", "cat", "curl", "grep", "head"];
+use crate::deployment::load::PASSWORD;
 
 #[test]
 #[ignore = "release, timed"]
@@ -48,26 +43,14 @@ fn the_manifests_keep_the_size_and_wait_for_lost_servers() -> Result<()> {
 
 #[test]
 #[ignore = "release, timed"]
-fn a_cluster_of_release_2_moves_to_the_chart_and_gets_a_peer_secret() -> Result<()> {
-    let release_2 = needs::release(2)?;
-    RELEASE_2_TOOLS.into_iter().try_for_each(needs::program)?;
-    let kubernetes = Kubernetes::new()?;
-    image::build(&kubernetes.host, &release_2, "release-2", &RELEASE_2_TOOLS)?;
-    kubernetes.run(4, |kubernetes| {
+fn a_cluster_moves_to_the_chart_and_gets_a_peer_secret() -> Result<()> {
+    Kubernetes::new()?.run(4, |kubernetes| {
         let (host, servers) = (&kubernetes.host, Servers::new(&kubernetes.host));
-        enforce(host, "baseline")?;
-        host.step("kubectl apply -f scripts/kubernetes/release-2.yaml")?;
-        servers.await_size(3)?;
-        // Release 2 has no Service for clients.
-        let pod = text(&object("pods/moim-0")?["status"]["podIP"]).to_owned();
-        let old = Load::start(host, "old", &[format!("{pod}:6379").parse()?])?.stop()?;
-        let four = servers.scale(4)?;
-        enforce(host, "restricted")?;
-
+        host.step("kubectl label --overwrite namespace shop pod-security.kubernetes.io/enforce=restricted")?;
         host.step("kubectl apply -f deploy/kubernetes/moim.yaml")?;
-        servers.await_same(&four)?;
+        servers.await_size(3)?;
+        let four = servers.scale(4)?;
         let load = servers.start_load("key")?;
-        host.step("kubectl exec moim-0 -- moim upgrade finish")?;
         host.step(&deployment::documented("CHANGELOG.md", "--take-ownership")?)?;
         host.step("helm upgrade moim deploy/helm/moim")?;
         servers.await_same(&four)?;
@@ -85,12 +68,6 @@ fn a_cluster_of_release_2_moves_to_the_chart_and_gets_a_peer_secret() -> Result<
             host.step(line)?;
         }
         ensure!(kubernetes.peer_secret()? == Some(host.shell("cat NEW_SECRET_FILE")?));
-        load.verify()?;
-        old.verify()
+        load.verify()
     })
-}
-
-fn enforce(host: &Host, standard: &str) -> Result<()> {
-    let label = format!("pod-security.kubernetes.io/enforce={standard}");
-    host.step(&format!("kubectl label --overwrite namespace shop {label}")).map(drop)
 }

@@ -17,7 +17,7 @@ const LATEST_LEVEL: u8 = 7;
 fn a_cluster_of_release_7_upgrades_goes_back_and_upgrades_again() -> Result<()> {
     let previous = needs::release(7)?;
     let kubernetes = Kubernetes::new()?;
-    image::build(&kubernetes.host, &previous, PREVIOUS, &[])?;
+    image::build(&kubernetes.host, &previous, PREVIOUS)?;
     kubernetes.run(3, |kubernetes| {
         let (host, servers) = (&kubernetes.host, Servers::new(&kubernetes.host));
         host.step(&format!("helm install moim deploy/helm/moim --set image.tag={PREVIOUS}"))?;
