@@ -3,16 +3,23 @@
 const UNITS: [(&str, u64); 5] =
     [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
-/// Parses a text such as `30m` into milliseconds. A number without a unit is ambiguous and rejected.
+/// `humantime` panics if the parts of a duration add up to exactly 2^64 seconds. That sum needs more digits than this.
+const DIGITS_MAX: usize = 18;
+
+/// Parses a text such as `30m`, `1.5 s` or `1d 4h` into milliseconds. Every number except 0 needs a unit.
+///
+/// The result is rounded up, because 0 often means no limit.
 pub fn parse_ms(text: &str) -> Result<u64, String> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let factor = UNITS.iter().find(|(name, _)| *name == unit).map(|&(_, factor)| factor);
-    let product =
-        number.parse::<u64>().ok().zip(factor).and_then(|(n, factor)| n.checked_mul(factor));
-    product.ok_or_else(|| {
-        format!("'{text}' is not a duration; use a whole number with ms, s, m, h or d, such as 30m or 1500ms")
-    })
+    let invalid = || {
+        format!(
+            "'{text}' is not a duration; use a number with ms, s, m, h or d, such as 30m or 1.5s"
+        )
+    };
+    if text.bytes().filter(u8::is_ascii_digit).count() > DIGITS_MAX {
+        return Err(invalid());
+    }
+    let duration = humantime::parse_duration(text).map_err(|_unparsed| invalid())?;
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).map_err(|_too_long| invalid())
 }
 
 /// Prints a duration with at most two units: `1d 4h`, `12s`, `340ms`.
@@ -35,21 +42,20 @@ mod tests {
     #[test]
     fn units_are_read() {
         for (text, ms) in
-            [("0s", 0), ("1500ms", 1_500), ("10s", 10_000), ("30m", 1_800_000), ("7d", 604_800_000)]
+            [("0s", 0), ("1.5 s", 1_500), ("1d 4h", 100_800_000), ("500us", 1), ("1.2ms", 2)]
         {
-            assert_eq!(parse_ms(text), Ok(ms));
+            assert_eq!(parse_ms(text), Ok(ms), "{text}");
         }
         for bad in [
             "",
             "10",
             "s",
             "-1s",
-            "1.5s",
-            "10 s",
             "10S",
-            "1w",
-            "99999999999999999999s",
             "9999999999999999d",
+            "99999999999999999s",
+            "18446744073709551615s 1000ms",
+            "5124095576030431h 15.5s 0.5s",
         ] {
             assert!(parse_ms(bad).unwrap_err().contains("not a duration"), "{bad}");
         }

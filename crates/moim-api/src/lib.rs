@@ -9,6 +9,7 @@
 //! | [`record`] | whole keys in the binary encoding of backups and imports |
 //! | [`resp`] | commands and replies of the Redis protocol, for the benchmark and the import |
 //! | [`duration`] | durations as text, such as `30m` |
+//! | [`size`] | sizes as text, such as `1.5 GiB` |
 //! | [`lag`] | how far each data centre is behind the others |
 //! | [`placement`] | a namespace's copies and levels in other data centres |
 //! | [`percent`] | percent-encoding of paths and queries |
@@ -25,4 +26,5 @@ pub mod percent;
 pub mod placement;
 pub mod record;
 pub mod resp;
+pub mod size;
 pub mod words;

@@ -7,14 +7,7 @@ const NAMES_MAX: usize = 3;
 
 /// Formats a size with a binary unit.
 pub fn bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let step =
-        usize::try_from(count.max(1).ilog2() / 10).map_or(0, |step| step.min(UNITS.len() - 1));
-    if step == 0 {
-        return format!("{count} B");
-    }
-    let tenths = (u128::from(count) * 10) >> (10 * step);
-    format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[step])
+    bytesize::ByteSize(count).display().iec().to_string()
 }
 
 /// Formats a count with a noun that takes an "s" in the plural.
@@ -107,7 +100,7 @@ mod tests {
             (1_024, "1.0 KiB"),
             (10_240, "10.0 KiB"),
             (1_572_864, "1.5 MiB"),
-            (u64::MAX, "16777215.9 TiB"),
+            (u64::MAX, "16.0 EiB"),
         ] {
             assert_eq!(bytes(count), text);
         }

@@ -77,9 +77,10 @@ pub(crate) struct Patience {
     pub(crate) timeout: Option<String>,
 }
 
-/// Validates a duration, so that a mistake is a usage error. The server gets the original text.
-pub fn duration(text: &str) -> Result<String, String> {
-    moim_api::duration::parse_ms(text).map(|_ms| text.to_owned())
+/// Parses a duration for a request. The server gets a whole number with one unit, which version 0.7.0 accepts too.
+fn duration(text: &str) -> Result<String, String> {
+    let ms = moim_api::duration::parse_ms(text)?;
+    Ok(if ms.is_multiple_of(1_000) { format!("{}s", ms / 1_000) } else { format!("{ms}ms") })
 }
 
 /// As [`duration`], or `never`.

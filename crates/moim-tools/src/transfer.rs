@@ -25,13 +25,8 @@ pub(crate) struct Bandwidth {
     pub(crate) bytes_per_second: Option<NonZeroU64>,
 }
 
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "a parsed size is between 0 and 1e18"
-)]
 fn rate(text: &str) -> Result<NonZeroU64, String> {
-    NonZeroU64::new(crate::capacity::amount::bytes(text)? as u64)
+    NonZeroU64::new(moim_api::size::parse_bytes(text)?)
         .ok_or_else(|| "the limit must be at least 1 byte; omit the flag for no limit".to_owned())
 }
 

@@ -95,7 +95,7 @@ fn a_ttl_is_kept() {
         let gone = server.get("/v1/kv/0/b").await;
         gone.problem(404, "no-such-key");
         assert!(gone.header("x-moim-context").is_some());
-        for bad in ["0s", "10", "soon", "-1s", "1w"] {
+        for bad in ["0s", "10", "soon", "-1s", "1x", "18446744073709551615s1000ms"] {
             let refused = server.ask(&format!("PUT /v1/kv/0/a?ttl={bad}"), "", "2").await;
             assert!(
                 refused.problem(400, "bad-request")["detail"]

@@ -12,7 +12,7 @@ use moim_runtime::agreement::{
     CONTENDED, CONTENTION_WAIT, FIGURES_AGE, agree_on_definition, await_end_of_eviction,
     is_size_unknown, survey,
 };
-use moim_runtime::config::{parse_size, with_settings};
+use moim_runtime::config::with_settings;
 use toml::Table;
 
 use super::super::redis_server::RedisServer;
@@ -30,6 +30,15 @@ const REDIS_UNITS: [(&str, u64); 8] = [
     ("g", 1_000_000_000),
     ("gb", 1 << 30),
 ];
+
+/// Parses a size as Redis does. Its units differ from those of Moim's settings: `1kb` is 1,024 bytes.
+fn parse_size(text: &str) -> Option<i64> {
+    let (number, unit) =
+        text.split_at(text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len()));
+    let (_, factor) =
+        REDIS_UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()))?;
+    number.parse::<u64>().ok()?.checked_mul(*factor)?.try_into().ok()
+}
 
 /// The limit and the figures of one namespace.
 #[derive(Clone, Copy, Debug, Default)]
@@ -93,9 +102,7 @@ pub(super) fn changed_policy(
         let (key, value) = match name {
             LIMIT => (
                 "max_bytes",
-                parse_size(text, &REDIS_UNITS)
-                    .map(Into::into)
-                    .ok_or("argument must be a memory value"),
+                parse_size(text).map(Into::into).ok_or("argument must be a memory value"),
             ),
             POLICY => ("when_full", when_full(text).map(|it| it.to_string().into())),
             _ => continue,

@@ -40,7 +40,7 @@ impl<T> Key<T> {
     }
 
     fn assign(&self, of: &mut T, value: &Value) -> Result<(), String> {
-        (self.set)(of, &super::units::convert(self.name, value)?)
+        (self.set)(of, &super::units::convert_unit(self.name, value)?)
     }
 
     /// Sets the value from the text of an environment variable or a flag.

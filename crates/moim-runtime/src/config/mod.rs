@@ -53,9 +53,9 @@ pub use self::reference::SettingReference;
 pub use self::setting::{DurabilityKind, EngineKind, OptionalAddress, PlainPortMode};
 pub use self::shards::offered_shards;
 pub use self::size_limit::SizeLimit;
-pub use self::size_limit::parse_size;
 pub use self::text_file::{hidden_characters, parse_toml, read_password, read_text};
 pub use self::tls::TlsSetting;
+pub use self::units::convert_unit;
 pub use crate::allowance::Allowance;
 
 /// The default configuration file. It is read only if it exists.

@@ -1,17 +1,16 @@
 //! Converts values with units, such as `30m` and `2GiB`, to the unit in a setting's name.
 
 use moim_api::duration::parse_ms;
+use moim_api::size::parse_bytes;
 use toml::Value;
 
-use super::size_limit::{UNITS, parse_size};
-
 /// Returns the number for a duration or a size that has a unit. Any other value is returned unchanged.
-pub(super) fn convert(name: &str, value: &Value) -> Result<Value, String> {
+pub fn convert_unit(name: &str, value: &Value) -> Result<Value, String> {
     let has_unit = |text: &&str| {
         text.starts_with(|c: char| c.is_ascii_digit()) && text.ends_with(char::is_alphabetic)
     };
     let number = match value.as_str().filter(has_unit) {
-        Some(text) if name.ends_with("_ms") => parse_ms(text)?,
+        Some(text) if name.contains("_ms") => parse_ms(text)?,
         Some(text) if name.contains("bytes") => parse_bytes(text)?,
         _ => return Ok(value.clone()),
     };
@@ -20,16 +19,95 @@ pub(super) fn convert(name: &str, value: &Value) -> Result<Value, String> {
         .map_err(|_too_large| format!("the largest value is {}", i64::MAX))
 }
 
-fn parse_bytes(text: &str) -> Result<u64, String> {
-    let bytes = parse_size(text, &UNITS).and_then(|bytes| u64::try_from(bytes).ok());
-    bytes.ok_or_else(|| {
-        "use a whole number with B, KB, MB, GB, TB, KiB, MiB, GiB or TiB, such as 512MiB".to_owned()
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use moim_api::duration::print_ms;
+    use moim_api::words;
+
+    use crate::config::{Config, SettingReference};
+
+    const DURATION: &str = "node.scrub_interval_ms";
+    const SIZE: &str = "node.memory_bytes";
+
+    /// Returns the value that `--set path=text` gives to one of the two settings above.
+    fn value_of(path: &str, text: &str) -> u64 {
+        let mut config = Config::default();
+        config.set_from("--set", path, text).unwrap();
+        if path == SIZE { config.node.memory_bytes } else { config.node.scrub_interval_ms }
+    }
+
+    #[test]
+    fn each_documented_spelling_keeps_its_value() {
+        for (text, ms) in [
+            ("250", 250),
+            ("0s", 0),
+            ("1500ms", 1_500),
+            ("10s", 10_000),
+            ("30m", 1_800_000),
+            ("12h", 43_200_000),
+            ("365d", 31_536_000_000),
+        ] {
+            assert_eq!(value_of(DURATION, text), ms, "{text}");
+        }
+        for (text, bytes) in [
+            ("1048576", 1 << 20),
+            ("7B", 7),
+            ("2KB", 2_000),
+            ("20MB", 20_000_000),
+            ("10gb", 10_000_000_000),
+            ("15.36TB", 15_360_000_000_000),
+            ("512KiB", 512 << 10),
+            ("64MiB", 64 << 20),
+            ("10GiB", 10 << 30),
+            ("2TiB", 2 << 40),
+        ] {
+            assert_eq!(value_of(SIZE, text), bytes, "{text}");
+        }
+    }
+
+    #[test]
+    fn every_printed_size_and_duration_is_accepted() {
+        for number in (0..39).map(|power| 3_u64.pow(power)).chain([0]) {
+            let size = words::bytes(number);
+            assert!(value_of(SIZE, &size).abs_diff(number) <= number / 20, "{size}");
+            let duration = print_ms(number);
+            assert!(value_of(DURATION, &duration).abs_diff(number) <= number / 2, "{duration}");
+        }
+        // Messages, progress lines and reports have these forms.
+        for (text, ms) in [
+            ("500 µs", 1),
+            ("500us", 1),
+            ("12 ms", 12),
+            ("2.5 s", 2_500),
+            ("3 min", 180_000),
+            ("2 h", 7_200_000),
+            ("1d 4h", 100_800_000),
+        ] {
+            assert_eq!(value_of(DURATION, text), ms, "{text}");
+        }
+        for (text, bytes) in
+            [("1.5 GiB", 1_610_612_736), ("64 MiB", 64 << 20), ("4096 bytes", 4_096)]
+        {
+            assert_eq!(value_of(SIZE, text), bytes, "{text}");
+        }
+    }
+
+    #[test]
+    fn every_setting_for_a_size_or_duration_takes_units() {
+        let mut config = Config::default();
+        for SettingReference { table, name, .. } in SettingReference::all() {
+            let text = match name {
+                _ if name.contains("bytes") => "1.5 MiB",
+                _ if name.ends_with("_ms") => "1m 5s",
+                _ => continue,
+            };
+            if table == "namespace" {
+                config.add_namespace(&format!("a:{name}={text}")).unwrap();
+            } else {
+                config.set_from("--set", &format!("{table}.{name}"), text).unwrap();
+            }
+        }
+    }
 
     #[test]
     fn durations_and_sizes_take_their_own_units() {
@@ -43,8 +121,8 @@ mod tests {
         assert_eq!(read, [(1_800_000, Some(2_048)), (1_000, Some(2_000))]);
         for (setting, advice) in [
             ("ttl_ms=2KiB", "not a duration"),
-            ("max_pair_bytes=30m", "such as 512MiB"),
-            ("max_pair_bytes=99999999TiB", "such as 512MiB"),
+            ("max_pair_bytes=30s", "not a size"),
+            ("max_pair_bytes=99999999TiB", "not a size"),
         ] {
             assert!(
                 config.add_namespace(&format!("a:{setting}")).unwrap_err().contains(advice),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use moim_runtime::config::{parse_toml, read_text};
+use moim_runtime::config::{convert_unit, parse_toml, read_text};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
@@ -153,7 +153,8 @@ impl Policy {
         for (name, value) in said {
             let Some(default) = all.get(&name) else { return Err(unknown(&name)) };
             let expected = expected(default);
-            all.insert(name.clone(), value.clone());
+            let converted = convert_unit(&name, &value).map_err(|why| format!("{name}: {why}"))?;
+            all.insert(name.clone(), converted);
             if all.clone().try_into::<Self>().is_err() {
                 return Err(format!("{name} = {value}: {expected} is expected"));
             }
@@ -313,6 +314,7 @@ mod tests {
             ("dev_dir = 7", "dev_dir = 7: a string is expected"),
             ("processors_percent_min = 60", "processors_percent_min = 60: must be below"),
             ("add_after_ms = 9999", "add_after_ms = 9999: must be at least twice"),
+            ("add_after_ms = '9.5 s'", "add_after_ms = 9500: must be at least twice"),
             ("sample_every_ms = 1", "sample_every_ms = 1: must be at least 500"),
             ("servers_min = 10", "must not exceed servers_max"),
             ("processors_percent_max = 0\ndisk_percent_max = 0", "every measurement is turned off"),

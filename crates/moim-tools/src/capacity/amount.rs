@@ -1,34 +1,22 @@
 //! Parses amounts as people write them: `2KB`, `1.5 TiB`, `200k`, `1,000,000`, `99.999 %`.
 
-/// The units of sizes. `KB` to `TB` are powers of ten, as in the sizes of disks. `KiB` to `TiB` are powers of two.
-const SIZES: [(&str, f64); 10] = [
-    ("", 1.0),
-    ("B", 1.0),
-    ("KB", 1e3),
-    ("MB", 1e6),
-    ("GB", 1e9),
-    ("TB", 1e12),
-    ("KIB", 1024.0),
-    ("MIB", 1_048_576.0),
-    ("GIB", 1_073_741_824.0),
-    ("TIB", 1_099_511_627_776.0),
-];
+use moim_api::size::parse_bytes;
 
 /// Units of counts.
 const COUNTS: [(&str, f64); 4] = [("", 1.0), ("K", 1e3), ("M", 1e6), ("G", 1e9)];
 
-/// The largest accepted amount. A larger one is probably a typing mistake.
-const AMOUNT_MAX: f64 = 1e18;
+/// The largest accepted count. A larger one is probably a typing mistake.
+const COUNT_MAX: f64 = 1e18;
 
 /// Parses a size, and returns it in bytes.
-pub(crate) fn bytes(text: &str) -> Result<f64, String> {
-    amount(text, &SIZES)
-        .ok_or_else(|| format!("'{text}' is not a size: write it as 2KB, 500GB or 1.5TiB"))
+#[expect(clippy::cast_precision_loss, reason = "a plan needs only the first digits")]
+pub(super) fn bytes(text: &str) -> Result<f64, String> {
+    parse_bytes(text).map(|bytes| bytes as f64)
 }
 
 /// Parses a count, such as `200k`.
 pub(super) fn count(text: &str) -> Result<f64, String> {
-    amount(text, &COUNTS)
+    parse_count(text)
         .ok_or_else(|| format!("'{text}' is not a number: write it as 200k, 50M or 1,000,000"))
 }
 
@@ -49,15 +37,15 @@ pub(super) fn duration(text: &str) -> Result<u64, String> {
     }
 }
 
-fn amount(text: &str, units: &[(&str, f64)]) -> Option<f64> {
+fn parse_count(text: &str) -> Option<f64> {
     let end = text.find(|letter: char| letter.is_ascii_alphabetic()).unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     let digits: String = number.trim_end().chars().filter(|it| !matches!(it, ',' | '_')).collect();
     let is_plain = digits.chars().all(|letter| letter.is_ascii_digit() || letter == '.');
     let number: f64 = digits.parse().ok().filter(|_| is_plain)?;
     let unit = unit.to_ascii_uppercase();
-    let (_, factor) = units.iter().find(|(name, _)| *name == unit)?;
-    Some(number * factor).filter(|amount| *amount <= AMOUNT_MAX)
+    let (_, factor) = COUNTS.iter().find(|(name, _)| *name == unit)?;
+    Some(number * factor).filter(|count| *count <= COUNT_MAX)
 }
 
 /// Formats a size. The units are powers of ten, so that the user can compare it with the size of a disk.
@@ -122,15 +110,6 @@ mod tests {
 
     #[test]
     fn amounts_are_read_as_people_write_them() {
-        for (text, expected) in [
-            ("2048", 2_048.0),
-            ("2KB", 2_000.0),
-            ("2 kb", 2_000.0),
-            ("1.5TiB", 1.5 * 1_099_511_627_776.0),
-            ("500GB", 5e11),
-        ] {
-            assert_eq!(bytes(text), Ok(expected), "{text}");
-        }
         for (text, expected) in [("1,000,000", 1e6), ("200k", 2e5), ("50M", 5e7), ("1_000", 1e3)] {
             assert_eq!(count(text), Ok(expected), "{text}");
         }
@@ -139,14 +118,30 @@ mod tests {
 
     #[test]
     fn an_ambiguous_amount_is_rejected() {
-        for text in ["", "GB", "2XB", "-1", "1e3", "inf", "nan", "2KB2", "9999999TB"] {
-            assert!(bytes(text).unwrap_err().contains("is not a size"), "{text}");
+        for text in ["", "k", "2KB", "-1", "1e3", "inf", "nan", "9999999999G"] {
+            assert!(count(text).unwrap_err().contains("is not a number"), "{text}");
         }
-        assert!(count("2KB").unwrap_err().contains("is not a number"));
         for text in ["0.8", "80", "101%", "-1%", "nan%"] {
             assert!(share(text).unwrap_err().contains("is not a percentage"), "{text}");
         }
         assert!(duration("0s").is_err() && duration("10").is_err());
+    }
+
+    #[test]
+    fn every_shown_size_and_duration_is_accepted() {
+        for number in (0..70).map(|power| 1.5_f64.powi(power)) {
+            let size = show_bytes(number * 1e3);
+            assert!((bytes(&size).unwrap() / 1e3 / number - 1.0).abs() < 0.01, "{size}");
+        }
+        for (seconds, ms) in [
+            (0.25, 250),
+            (95.0, 95_000),
+            (140.0, 139_800),
+            (8_400.0, 8_388_000),
+            (2e5, 199_584_000),
+        ] {
+            assert_eq!(duration(&show_seconds(seconds)), Ok(ms), "{seconds}");
+        }
     }
 
     #[test]

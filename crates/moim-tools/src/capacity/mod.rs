@@ -3,7 +3,7 @@
 //! `model` does the arithmetic, `availability` the probabilities, and `measured` supplies the cost of operations. All
 //! of them are pure functions. The command prints its assumptions with the answer, so that the user can check them.
 
-pub(crate) mod amount;
+mod amount;
 mod availability;
 mod clients;
 mod disk_writes;

@@ -32,7 +32,7 @@ use moim_api::duration::parse_ms;
 use moim_tools::Ended;
 use moim_tools::client::node::Node;
 use moim_tools::ending::{Ending, Trouble};
-use moim_tools::options::{Connection, InNamespace, Output, duration};
+use moim_tools::options::{Connection, InNamespace, Output};
 use moim_tools::print;
 use moim_tools::tls::TlsFlags;
 
@@ -120,11 +120,11 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
     /// How long to send load before measuring, such as 2s.
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
-    warm_up: String,
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_ms)]
+    warm_up: u64,
     /// How long to measure, such as 30s. Use 0s with --fill to only fill the keys.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
-    duration: String,
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_ms)]
+    duration: u64,
     /// The number of threads that generate load.
     #[arg(long, value_name = "COUNT", default_value_t = 1,
           value_parser = clap::value_parser!(u64).range(1..=THREADS_MAX))]
@@ -207,7 +207,6 @@ impl Bench {
             check_masters(&masters, connections)?;
             (addresses, slots) = (masters, Some(table));
         }
-        let time = |text: &str| parse_ms(text).map(Duration::from_millis).map_err(Trouble::usage);
         Ok(Plan {
             dialer,
             addresses,
@@ -224,8 +223,8 @@ impl Bench {
             connections,
             threads: size(self.threads.min(self.connections)),
             rate: self.rate,
-            warm_up: time(&self.warm_up)?,
-            duration: time(&self.duration)?,
+            warm_up: Duration::from_millis(self.warm_up),
+            duration: Duration::from_millis(self.duration),
         })
     }
 
