@@ -1,5 +1,10 @@
 //! Percent-encodes and decodes paths and queries. Malformed input is rejected, never passed through.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+
+/// All bytes except the unreserved characters of RFC 3986.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
 /// Whether `+` means a space: it does in a query that a form encoder wrote, and does not in a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plus {
@@ -9,7 +14,7 @@ pub enum Plus {
     Space,
 }
 
-/// Decodes `%XX`. The error says where the text breaks.
+/// Decodes `%XX`. The error says where the text breaks. The decoder of `percent_encoding` would accept `%zz`.
 pub fn decode(text: &str, plus: Plus) -> Result<Vec<u8>, String> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
@@ -36,20 +41,7 @@ pub fn decode_text(text: &str, plus: Plus) -> Result<String, String> {
 
 /// Encodes bytes for a path: everything but unreserved characters as `%XX`.
 pub fn encode(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for &byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            text.push(char::from(byte));
-        } else {
-            text.push('%');
-            text.extend([byte >> 4, byte & 0x0f].into_iter().map(hex_digit));
-        }
-    }
-    text
-}
-
-fn hex_digit(value: u8) -> char {
-    char::from(b"0123456789ABCDEF"[usize::from(value)])
+    percent_encode(bytes, ENCODED).to_string()
 }
 
 fn hex(digit: u8) -> Option<u8> {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 pub(crate) use moim_api::words::{bytes, counted, visible};
 use serde::Serialize;
+use unicode_width::UnicodeWidthStr as _;
 
 use crate::ending::Trouble;
 
@@ -100,7 +101,7 @@ pub fn table(rows: &[Vec<String>]) -> String {
     for row in rows {
         let mut line = String::new();
         for (cell, (width, to_right)) in row.iter().zip(&layout) {
-            let padding = " ".repeat(width - cell.chars().count());
+            let padding = " ".repeat(width - cell.width());
             let (before, after) =
                 if *to_right { (padding.as_str(), "") } else { ("", padding.as_str()) };
             line.push_str(before);
@@ -116,7 +117,7 @@ pub fn table(rows: &[Vec<String>]) -> String {
 
 fn column(rows: &[Vec<String>], at: usize) -> (usize, bool) {
     let cells = || rows.iter().filter_map(move |row| row.get(at));
-    let width = cells().map(|cell| cell.chars().count()).max().unwrap_or(0);
+    let width = cells().map(|cell| cell.width()).max().unwrap_or(0);
     let number =
         |cell: &String| cell.starts_with(|first: char| first.is_ascii_digit() || first == '–');
     let addresses = cells().any(|cell| cell.contains(':'));
@@ -150,5 +151,12 @@ mod tests {
         assert_eq!(text, "node  keys  zone\na       10  z1\nbcd      9\n");
         let ids = ["node", "00000001 *", "00000002"].map(|cell| vec![cell.to_owned()]);
         assert_eq!(table(&ids), "node\n00000001 *\n00000002\n");
+    }
+
+    #[test]
+    fn a_korean_letter_takes_two_columns() {
+        let rows = [["zone", "state"], ["서울가", "up"], ["a", "up"]];
+        let text = table(&rows.map(|row| row.map(str::to_owned).to_vec()));
+        assert_eq!(text, "zone    state\n서울가  up\na       up\n");
     }
 }

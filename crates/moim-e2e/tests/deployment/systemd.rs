@@ -38,7 +38,7 @@ fn a_server_tells_systemd_that_it_is_ready_only_when_it_can_serve() -> Result<()
     cluster.moim_at(1, &["ready"])?.exited_with(5)?;
     cluster.launch(2)?;
     wait_until("server 1 is ready", || Ok(receive(&socket)?.starts_with("READY=1\n")))?;
-    ensure!(receive(&socket)? == "WATCHDOG=1");
+    ensure!(receive(&socket)? == "WATCHDOG=1\n");
     wait_until("`moim ready` succeeds", || Ok(cluster.moim_at(1, &["ready"])?.status.success()))
 }
 
@@ -48,7 +48,7 @@ fn a_halted_server_stops_feeding_the_watchdog() -> Result<()> {
     let cluster = Cluster::new(3)?;
     let (disk, socket) = (cluster.mount_failing_disk(1, 160)?, listen(&cluster)?);
     cluster.start_founders()?;
-    wait_until("the watchdog is fed", || Ok(receive(&socket)? == "WATCHDOG=1"))?;
+    wait_until("the watchdog is fed", || Ok(receive(&socket)? == "WATCHDOG=1\n"))?;
     let workload = Workload { value_bytes: 8 << 10, ..Workload::default() };
     let writer = Writer::start(&cluster, &[2], workload);
     disk.fail()?;

@@ -1,7 +1,5 @@
 //! Passwords. The server keeps only their digests, and compares them in constant time.
 
-use std::fmt::Write as _;
-
 use moim_api::document::SECRET_BYTES_MIN;
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
@@ -24,19 +22,13 @@ impl PasswordDigest {
     /// Reads the 64 lower-case hexadecimal digits of an ACL rule.
     pub(super) fn from_hex(digits: &[u8]) -> Option<Self> {
         let mut digest = [0_u8; 32];
-        let is_digit = |digit: &u8| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
-        if digits.len() != 2 * digest.len() || !digits.iter().all(is_digit) {
-            return None;
-        }
-        for (byte, pair) in digest.iter_mut().zip(digits.chunks(2)) {
-            *byte = u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()?;
-        }
-        Some(Self(digest))
+        let length = base16ct::lower::decode(digits, &mut digest).ok()?.len();
+        (length == digest.len()).then_some(Self(digest))
     }
 
     /// Returns the digest in hexadecimal.
     pub fn to_hex(&self) -> String {
-        hex(&self.0)
+        base16ct::lower::encode_string(&self.0)
     }
 
     /// Whether it is one of these. The time does not depend on where they differ.
@@ -56,16 +48,9 @@ pub fn random_password(bits: usize) -> Result<String, String> {
     let mut bytes = vec![0; bits.div_ceil(8)];
     getrandom::fill(&mut bytes)
         .map_err(|error| format!("the system provides no random numbers: {error}"))?;
-    let mut password = hex(&bytes);
+    let mut password = base16ct::lower::encode_string(&bytes);
     password.truncate(bits.div_ceil(4));
     Ok(password)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a string does not fail");
-        text
-    })
 }
 
 #[cfg(test)]
@@ -78,9 +63,14 @@ mod tests {
         let digest = PasswordDigest::of(b"secret");
         assert_eq!(digest.to_hex(), hex);
         assert_eq!(PasswordDigest::from_hex(hex.as_bytes()).as_ref(), Some(&digest));
-        for wrong in
-            [&hex[1..], &hex.replace('b', "g"), &hex.replace('0', "+"), &hex.to_uppercase()]
-        {
+        for wrong in [
+            &hex[1..],
+            &hex[2..],
+            &hex.repeat(2),
+            &hex.replace('b', "g"),
+            &hex.replace('0', "+"),
+            &hex.to_uppercase(),
+        ] {
             assert_eq!(PasswordDigest::from_hex(wrong.as_bytes()), None, "{wrong}");
         }
         assert!(!format!("{digest:?}").contains("2bb8"));

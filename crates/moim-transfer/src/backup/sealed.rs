@@ -2,8 +2,6 @@
 //!
 //! The checksum covers every byte after it, so any change of the file is detected.
 
-use std::fmt::Write as _;
-
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
@@ -17,10 +15,7 @@ pub(super) const SHA256_DIGITS: usize = 64;
 
 /// The SHA-256 of some bytes, in hexadecimal.
 pub(super) fn sha256(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").ok();
-        text
-    })
+    base16ct::lower::encode_string(&Sha256::digest(bytes))
 }
 
 pub(super) fn encode(content: &impl Serialize) -> Vec<u8> {
