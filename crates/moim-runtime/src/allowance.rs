@@ -96,10 +96,7 @@ fn groups(root: &Path, controller: &str) -> Vec<PathBuf> {
 /// Reads the machine's memory from `/proc/meminfo`.
 fn machine(root: &Path) -> Option<Allowance> {
     let source = root.join("proc/meminfo");
-    let text = std::fs::read_to_string(&source).ok()?;
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kib: u64 = total.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(Allowance { bytes: kib << 10, source })
+    Some(Allowance { bytes: crate::platform::read_size(&source, "MemTotal:")?, source })
 }
 
 /// A mounted cgroup hierarchy, parsed from a line of `/proc/self/mountinfo` (`proc_pid_mountinfo(5)`).

@@ -12,6 +12,7 @@ use moim_protocol::pubsub::{Kind, Subscriptions};
 use moim_protocol::status::PeerState;
 use moim_router::keyspace::Walk;
 use moim_router::keyspace::counts::{Counts, Population, databases};
+use moim_runtime::platform::ProcessStat;
 
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
@@ -405,16 +406,11 @@ fn replication(server: &RedisServer, _asker: Asker, lines: &mut Lines) {
 }
 
 fn cpu(_front: &RedisServer, _asker: Asker, lines: &mut Lines) {
-    // Fields 14 and 15 are the user and system time, in hundredths of a second. Field 2 is a name in parentheses, which
-    // may contain spaces. The section stays empty if the file does not exist.
-    let Ok(text) = std::fs::read_to_string("/proc/self/stat") else { return };
-    let fields = text.rsplit_once(')').map_or("", |(_, fields)| fields);
-    let mut ticks = fields.split_whitespace().skip(11).map_while(|field| field.parse::<u64>().ok());
-    if let (Some(user), Some(system)) = (ticks.next(), ticks.next()) {
-        let seconds = |ticks: u64| format!("{}.{:02}0000", ticks / 100, ticks % 100);
-        lines.put("used_cpu_sys", seconds(system));
-        lines.put("used_cpu_user", seconds(user));
-    }
+    // The section stays empty on a system without `/proc`.
+    let Ok(stat) = ProcessStat::read("self") else { return };
+    let seconds = |ticks: u64| format!("{}.{:02}0000", ticks / 100, ticks % 100);
+    lines.put("used_cpu_sys", seconds(stat.system_ticks));
+    lines.put("used_cpu_user", seconds(stat.user_ticks));
 }
 
 fn cluster(_front: &RedisServer, Asker { port, .. }: Asker, lines: &mut Lines) {

@@ -1,6 +1,7 @@
 //! `MEMORY` and `INFO memory`: how this node uses its memory.
 
 use moim_runtime::memory::Used;
+use moim_runtime::platform::read_size;
 use moim_script::ScriptRunner;
 
 use super::super::encode::Reply;
@@ -28,10 +29,8 @@ impl MemoryNow {
             (Used { objects, clients, ..Used::default() }, 0)
         };
         // The system reports the peak of the whole process, but not of its parts.
-        let kibibytes = |name| proc_kibibytes("/proc/self/status", name);
-        let resident_bytes = kibibytes("VmRSS:").zip(kibibytes("VmHWM:"));
-        let resident_bytes =
-            resident_bytes.map(|(now, most)| (now << 10, (most << 10).max(used.sum())));
+        let size = |label| read_size("/proc/self/status", label);
+        let resident_bytes = size("VmRSS:").zip(size("VmHWM:").map(|most| most.max(used.sum())));
         Self { used, budget_bytes, resident_bytes }
     }
 
@@ -61,8 +60,8 @@ pub(super) fn info(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     lines.put("used_memory_dataset", used.objects);
     let dataset = percent(used.objects, used.sum());
     lines.put("used_memory_dataset_perc", format_args!("{dataset:.2}%"));
-    if let Some(total) = proc_kibibytes("/proc/meminfo", "MemTotal:") {
-        lines.bytes("total_system_memory", total << 10);
+    if let Some(total) = read_size("/proc/meminfo", "MemTotal:") {
+        lines.bytes("total_system_memory", total);
     }
     let lua = server.node.scripts(ScriptRunner::memory_bytes);
     lines.bytes("used_memory_lua", lua as u64);
@@ -99,13 +98,6 @@ pub(super) fn mebibytes(bytes: u64) -> f64 {
 
 fn percent(part: u64, whole: u64) -> f64 {
     100.0 * mebibytes(part) / mebibytes(whole.max(1))
-}
-
-/// Reads a value in kibibytes from the named line of a file in `/proc`.
-fn proc_kibibytes(file: &str, name: &str) -> Option<u64> {
-    let text = std::fs::read_to_string(file).ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    line.trim_end_matches("kB").trim().parse().ok()
 }
 
 /// `MEMORY STATS`: the fields of Redis that apply here, then the parts of the node.

@@ -7,11 +7,13 @@
 mod linux;
 #[cfg(any(test, not(target_os = "linux")))]
 mod portable;
+mod procfs;
 
 #[cfg(target_os = "linux")]
 use self::linux as system;
 #[cfg(not(target_os = "linux"))]
 use self::portable as system;
+pub use self::procfs::{ProcessStat, read_size};
 pub(crate) use self::system::allowed_cores;
 pub use self::system::unnamed_file;
 pub use self::system::{process, signal_if};
