@@ -2,9 +2,9 @@
 //! and standard error.
 
 use std::io::{self, IsTerminal as _, Write as _};
-use std::time::{Duration, Instant};
 
 pub(crate) use moim_api::words::{bytes, counted, visible};
+pub use moim_transfer::Progress;
 use serde::Serialize;
 use unicode_width::UnicodeWidthStr as _;
 
@@ -50,42 +50,6 @@ pub(crate) fn json_line(document: &impl Serialize) -> String {
 /// Writes a line to standard error.
 pub fn note(text: &str) {
     io::stderr().lock().write_all(format!("{text}\n").as_bytes()).ok();
-}
-
-/// Shows progress on standard error. A terminal gets one line that is updated, and a file gets a
-/// new line at intervals.
-#[derive(Debug)]
-pub struct Progress {
-    is_terminal: bool,
-    said: Instant,
-}
-
-/// The interval between progress lines when standard error is no terminal.
-const SAY_EVERY: Duration = Duration::from_secs(5);
-
-impl Progress {
-    /// Starts reporting. It prints nothing yet.
-    pub fn begin() -> Self {
-        Self { is_terminal: io::stderr().is_terminal(), said: Instant::now() }
-    }
-
-    /// Replaces the line on a terminal. Elsewhere it prints a line, unless it has printed one recently.
-    pub fn say(&mut self, text: &str) {
-        if self.is_terminal {
-            io::stderr().lock().write_all(format!("\r\x1b[K{text}").as_bytes()).ok();
-        } else if self.said.elapsed() >= SAY_EVERY {
-            self.said = Instant::now();
-            note(text);
-        }
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if self.is_terminal {
-            io::stderr().lock().write_all(b"\r\x1b[K").ok();
-        }
-    }
 }
 
 /// Whether standard output is a terminal.

@@ -126,8 +126,8 @@ struct Members {
 
 /// Waits until every survivor has refilled its partitions, and has usable copies of its consistent groups.
 fn await_data(node: &Node, recovery: &Recovery) -> Result<(), Trouble> {
-    let (mut shown, mut last, mut moved_at) =
-        (print::Progress::begin(), String::new(), Instant::now());
+    let (shown, mut last, mut moved_at) =
+        (print::Progress::on_stderr(), String::new(), Instant::now());
     loop {
         let Members { mut members } = node.get("/v1/cluster")?;
         members.retain(|member| recovery.survivors.iter().any(|it| it.node == member.seen.node));
@@ -167,7 +167,7 @@ fn unfinished_work(member: &Member) -> Option<String> {
 
 /// Shows the progress of the ring change until the lost members are out of the ring.
 fn follow(node: &Node) -> Result<(), Trouble> {
-    let mut shown = print::Progress::begin();
+    let shown = print::Progress::on_stderr();
     loop {
         let change: RingChange = node.get("/v1/ring/change")?;
         if change.stage == "rests" {

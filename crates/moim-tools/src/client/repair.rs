@@ -77,9 +77,9 @@ impl Repair {
             }
         }
         if !self.detach {
-            let progress = print::Progress::begin();
+            let progress = print::Progress::on_stderr();
             let is_incomplete = running.len() < nodes;
-            Self::follow(&mut running, is_incomplete, progress)?;
+            Self::follow(&mut running, is_incomplete, &progress)?;
         }
         for one in running.iter().filter(|one| one.is_idle() && !json) {
             print::line(&format!("{}  {}{}", one.node.address(), line(&one.last), one.obstacle()))?;
@@ -98,7 +98,7 @@ impl Repair {
     fn follow(
         running: &mut [Running],
         is_incomplete: bool,
-        mut shown: print::Progress,
+        shown: &print::Progress,
     ) -> Result<(), Trouble> {
         loop {
             running.iter_mut().try_for_each(Running::look)?;

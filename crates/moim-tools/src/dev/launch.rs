@@ -110,7 +110,7 @@ pub(super) fn wait_until_ready(
     mut interrupted: impl FnMut() -> bool,
 ) -> Result<(), Trouble> {
     let began = Instant::now();
-    let mut progress = Progress::begin();
+    let progress = Progress::on_stderr();
     loop {
         let mut waiting = Vec::new();
         for node in launched.iter_mut() {

@@ -31,7 +31,7 @@ const CHECKS_NEEDED: u32 = 2;
 /// `moim dev wait`.
 pub(super) fn run(data: &Path) -> Ended {
     let home = Home::find(data)?;
-    let (began, mut progress, mut passed) = (Instant::now(), Progress::begin(), 0);
+    let (began, progress, mut passed) = (Instant::now(), Progress::on_stderr(), 0);
     while passed < CHECKS_NEEDED {
         let state = home.state()?;
         let is_running = |number: &u16| state.look(*number) == Seen::Running;

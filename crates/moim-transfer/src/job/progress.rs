@@ -37,6 +37,8 @@ enum Output {
 struct State {
     output: Output,
     stage: Option<Stage>,
+    /// The line of a command that has no stages.
+    text: Option<String>,
     /// Whether the terminal shows a progress line.
     is_drawn: bool,
 }
@@ -61,10 +63,16 @@ impl Progress {
         } else {
             (Output::Log, LOG_INTERVAL)
         };
-        let state = Arc::new(Mutex::new(State { output, stage: None, is_drawn: false }));
+        let state =
+            Arc::new(Mutex::new(State { output, stage: None, text: None, is_drawn: false }));
         let weak = Arc::downgrade(&state);
         std::thread::spawn(move || print_regularly(&weak, interval));
         Self(state)
+    }
+
+    /// Sets the whole line, for a command that counts no keys.
+    pub fn say(&self, text: &str) {
+        self.0.lock().text = Some(text.to_owned());
     }
 
     /// Begins a stage, such as "verifying", with all counters at 0.
@@ -115,8 +123,8 @@ impl Progress {
 
 impl State {
     fn print(&mut self) {
-        let Some(stage) = &self.stage else { return };
-        let line = stage.line(stage.began.elapsed());
+        let line = self.stage.as_ref().map(|stage| stage.line(stage.began.elapsed()));
+        let Some(line) = line.or_else(|| self.text.clone()) else { return };
         self.is_drawn = self.output == Output::Terminal;
         if self.is_drawn {
             write(&format!("{ERASE}{}{line}{}", WRAP[0], WRAP[1]));

@@ -348,7 +348,7 @@ fn run_threads(
     part: impl Fn(connection::Thread) -> Result<Tally, Trouble> + Sync,
 ) -> Result<Tally, Trouble> {
     let begun = Instant::now();
-    let mut progress = print::Progress::begin();
+    let progress = print::Progress::on_stderr();
     let part = &part;
     std::thread::scope(|scope| {
         let threads: Vec<_> = (0..plan.threads)

@@ -56,7 +56,7 @@ impl Watcher {
     }
 
     /// Shows the progress until no change is running or queued. Also returns whether any was seen.
-    fn await_rest(&mut self, shown: &mut print::Progress) -> Result<(RingChange, bool), Trouble> {
+    fn await_rest(&mut self, shown: &print::Progress) -> Result<(RingChange, bool), Trouble> {
         let mut saw_change = false;
         loop {
             let change: RingChange = self.get("/v1/ring/change")?;
@@ -160,10 +160,10 @@ impl Change {
 
     /// Shows the progress until the change has taken effect. Fails if it is cancelled or dropped.
     pub(crate) fn follow(&mut self) -> Result<RingChange, Trouble> {
-        let mut shown = print::Progress::begin();
+        let shown = print::Progress::on_stderr();
         let (requested_at, mut seen) = (self.watcher.asked.address().to_owned(), Instant::now());
         loop {
-            let (change, saw_change) = self.watcher.await_rest(&mut shown)?;
+            let (change, saw_change) = self.watcher.await_rest(&shown)?;
             let members = self.watcher.get("/v1/nodes")?;
             // A change shows in the list of members as soon as it begins, so none may have begun
             // between the two requests.
@@ -261,14 +261,14 @@ impl Change {
 /// Shows the progress until no change is running or queued.
 pub(crate) fn follow_changes(node: &Node) -> Result<(), Trouble> {
     let mut watcher = Watcher { asked: node.like(node.address().to_owned()), others: Vec::new() };
-    watcher.await_rest(&mut print::Progress::begin()).map(drop)
+    watcher.await_rest(&print::Progress::on_stderr()).map(drop)
 }
 
 /// Shows the progress until a member that is not among the `known` ones has its share. Fails if
 /// such a member appears and leaves again.
 pub(crate) fn follow_join(asked: Node, known: &Nodes) -> Result<RingChange, Trouble> {
     let others = known.nodes.iter().map(|it| it.addresses.http.clone()).collect();
-    let (mut watcher, mut shown) = (Watcher { asked, others }, print::Progress::begin());
+    let (mut watcher, shown) = (Watcher { asked, others }, print::Progress::on_stderr());
     let is_new = |id: &String| known.nodes.iter().all(|known| known.node != *id);
     let mut saw_join = false;
     loop {
