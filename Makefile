@@ -56,7 +56,7 @@ help:
 	@echo 'make site          build the manual as a site with search in target/site; make dist packs it too'
 	@echo 'make check         quick check: format, tidy, and Clippy and the fast tests for the crates you changed; CRATES="moim-node"'
 	@echo 'make test          all fast tests, with real servers and a short simulation, and a comparison with Redis'
-	@echo 'make test-all      the rest of CI: linters, type checkers, licences, rustdoc, slow tests, 200 seeds, mutations and the feature full'
+	@echo 'make test-all      the rest of CI: linters, type checkers, licences, rustdoc, doctests, slow tests, 200 seeds, mutations and the feature full'
 	@echo 'make e2e           every feature and kind of fault on real processes, at small sizes; ARGS=crashes selects by name'
 	@echo 'make release-check the scenarios of e2e, and also their full sizes, applications, Kubernetes, systemd, a fresh clone, the sweep and availability'
 	@echo 'make availability  rehearse a session store in two regions through faults, and an upgrade from RELEASE_7 if it is set; needs root'
@@ -133,6 +133,7 @@ test-clippy:
 
 test-docs:
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --workspace --no-deps
+	$(CARGO) test --workspace $(LEAN) --doc
 
 # The slow tests include the simulator's mutations and its sweep.
 test-slow:

@@ -6,13 +6,12 @@
 //! # Writing a scenario
 //!
 //! Scenarios are ordinary tests in `tests/`, one module for each subject. `tests/main.rs` lists the modules.
+//! A scenario has the attribute `#[test]`, and usually one that names its tier, such as `#[ignore = "long"]`.
 //!
-//! ```ignore
+//! ```no_run
 //! use anyhow::{Result, ensure};
 //! use moim_e2e::{Cluster, Workload, Writer, eventually};
 //!
-//! #[test]
-//! #[ignore = "long"] // The scenario's tier.
 //! fn a_killed_server_loses_no_write() -> Result<()> {
 //!     let cluster = Cluster::start_with(3, |server| server.set("node.memtable_bytes", 2 << 20))?;
 //!     let writer = Writer::start(&cluster, &[1, 2, 3], Workload::default());

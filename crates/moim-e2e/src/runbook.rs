@@ -1,11 +1,14 @@
 //! Runs the commands of a runbook exactly as the page shows them.
 //!
-//! ```ignore
+//! ```no_run
+//! # use moim_e2e::{Cluster, Runbook};
+//! # let (cluster, id) = (Cluster::new(4)?, "1a2b3c4d");
 //! let mut runbook = Runbook::open("replace-a-server")?;
 //! runbook.substitute("NODE_ID", &id);
 //! runbook.run_next(&cluster)?;       // The first `sh` block. It must exit with 0.
 //! runbook.launch_next(&cluster, 4)?; // The second block starts a server, which becomes server 4.
 //! runbook.run_rest(&cluster)?;
+//! # anyhow::Ok(())
 //! ```
 
 use std::collections::{BTreeMap, VecDeque};
