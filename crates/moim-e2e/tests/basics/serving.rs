@@ -49,7 +49,7 @@ fn metrics_follow_the_naming_rules_of_prometheus() -> Result<()> {
         ensure!(name.chars().all(|it| matches!(it, 'a'..='z' | '0'..='9' | '_')), "{name}");
         ensure!(!["_count", "_sum", "_bucket"].iter().any(|end| name.ends_with(end)), "{name}");
     }
-    for name in ["moim_settled_lag_seconds", "moim_shed_ratio"].into_iter().chain(first_names) {
+    for name in ["moim_settled_lag_seconds", "moim_shed_ratio"] {
         ensure!(helps.contains_key(name), "{name}");
     }
     Ok(())

@@ -6,7 +6,7 @@ use moim_api::document;
 
 use super::node::{Call, Node};
 use crate::Ended;
-use crate::ending::{Ending, Trouble};
+use crate::ending::Ending;
 use crate::options::Connection;
 use crate::print;
 

@@ -28,7 +28,7 @@ fn node(cluster: &'static str, others: &[&str], script: &'static [Answer]) -> St
                 "/v1/nodes" => (200, json!({"nodes": members})),
                 _ => match *answers.next().unwrap() {
                     SILENT => continue,
-                    OK => (200, json!({"namespaces": []})),
+                    OK => (200, json!({"namespaces": [], "configured": []})),
                     (status, kind) => (
                         status,
                         json!({"type": format!("urn:moim:problem:{kind}"), "title": kind,

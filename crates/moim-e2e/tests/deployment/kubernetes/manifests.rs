@@ -2,7 +2,6 @@
 
 use anyhow::{Result, ensure};
 
-use crate::deployment;
 use crate::deployment::kubernetes::cluster::{Kubernetes, await_log, node_of};
 use crate::deployment::kubernetes::documented;
 use crate::deployment::kubernetes::servers::Servers;
@@ -51,7 +50,7 @@ fn a_cluster_moves_to_the_chart_and_gets_a_peer_secret() -> Result<()> {
         servers.await_size(3)?;
         let four = servers.scale(4)?;
         let load = servers.start_load("key")?;
-        host.step(&deployment::documented("CHANGELOG.md", "--take-ownership")?)?;
+        host.step(&documented("--take-ownership")?)?;
         host.step("helm upgrade moim deploy/helm/moim")?;
         servers.await_same(&four)?;
         ensure!(!host.shell("kubectl get secrets -o name")?.contains("peer"));
