@@ -96,9 +96,9 @@ fn a_redis_follows_keys_of_all_types() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn a_redis_follows_servers_of_release_6() -> Result<()> {
+fn a_redis_follows_servers_of_release_7() -> Result<()> {
     let cluster = Cluster::new(3)?;
-    let release = needs::release(6)?;
+    let release = needs::release(7)?;
     cluster.configure_all(|server| {
         server.long_timeouts();
         server.program.clone_from(&release);

@@ -34,16 +34,12 @@ fn each_preset_serves_and_explains_its_guarantees() -> Result<()> {
         ("cache", "not atomic across slots"),
         ("queue", "No job or lock is given out twice"),
         ("locks", "No job or lock is given out twice"),
-        ("carts", "until a client merges them"),
         ("siblings", "must use MOIM.GET and MOIM.PUT"),
     ] {
         let output = create(&cluster, preset)?;
         ensure!(output.contains(words), "{output}");
         run(&cluster, 1, preset, "SET key value")?;
     }
-    let mut carts = cluster.json(1, "/v1/namespaces/carts")?;
-    carts["name"] = "siblings".into();
-    ensure!(carts == cluster.json(1, "/v1/namespaces/siblings")?, "{carts}");
     for value in ["apple", "pear"] {
         run(&cluster, 1, "sessions", &format!("SET cart {value}"))?;
         ensure!(run(&cluster, 1, "sessions", "GET cart")? == Reply::from(value));
