@@ -43,6 +43,8 @@ pub struct Program {
     pub code: Code,
     /// Keys that must not have changed since the client read them; otherwise nothing is done.
     pub watched: Vec<Watched>,
+    /// Whether the client's node has already counted its commands. It is not sent to peers.
+    pub is_counted: bool,
     access: Access,
     is_lock_request: bool,
 }
@@ -55,7 +57,7 @@ impl Program {
             Access::Overwrite if !watched.is_empty() => Access::Update,
             access => access,
         };
-        Self { keys, code, watched, access, is_lock_request: of_locks.is_some() }
+        Self { keys, code, watched, is_counted: false, access, is_lock_request: of_locks.is_some() }
     }
 
     /// Whether the program carries a request of a wide step (see `moim_state::locks`).

@@ -342,8 +342,7 @@ impl Connection {
     /// Returns the job that repeats the read of a string which turned out to be a bitmap in blocks.
     fn bitmap_read(&self, mut job: Job) -> Job {
         let lane = self.lane_of(job.request.namespace, &job.request.key);
-        job.request.action =
-            self.program_of(lane, &job).map_or(Action::Fetch, |it| Action::Run(Box::new(it)));
+        job.request.action = self.program_of(lane, &job).map_or(Action::Fetch, second_request);
         job
     }
 
@@ -385,7 +384,7 @@ impl Connection {
         }
         let code = code_of(self, read.namespace, vec![command.clone()], false);
         let program = Program::new(vec![read.key.clone()], code, Vec::new());
-        Err(Box::new(Request { action: Action::Run(Box::new(program)), ..read }))
+        Err(Box::new(Request { action: second_request(program), ..read }))
     }
 
     /// Answers the last job that ran in a lane, and starts the next ones.
@@ -541,7 +540,8 @@ impl Connection {
 
     /// Answers reads of one key from one outcome. If a read has to run on the slot's owner, the later ones wait for it.
     fn conclude_reads(&self, lane: LaneId, batch: Vec<Queued>, outcome: &Outcome) {
-        let mut batch = batch.into_iter();
+        let (key, reads) = (batch[0].job.request.key.clone(), batch.len());
+        let (mut batch, mut shared) = (batch.into_iter(), reads - 1);
         while let Some(Queued { job: Job { request, shape, role }, to }) = batch.next() {
             let reply = match &shape {
                 Shape::Read(command) => self
@@ -555,6 +555,7 @@ impl Connection {
             match reply {
                 Ok(reply) => self.deliver(role, to, reply),
                 Err(job) => {
+                    shared -= batch.len();
                     self.order
                         .borrow_mut()
                         .put_back(lane, std::iter::once(Queued { job, to }).chain(batch));
@@ -562,8 +563,15 @@ impl Connection {
                 }
             }
         }
+        self.router.node.count_shared_reads(lane.0, &key, shared);
         self.advance_lane(lane);
     }
+}
+
+/// The action that completes a read whose first request has not been enough.
+fn second_request(mut program: Program) -> Action {
+    program.is_counted = true;
+    Action::Run(Box::new(program))
 }
 
 /// The replies to a command that has several jobs.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_commands::program::{Code, ProgramResult};
 use moim_commands::{Keys, Reply};
+use moim_core::NamespaceId;
 use moim_core::object::Draft;
 use moim_protocol::api::{Failure, Found};
 use moim_protocol::consistent::Token;
@@ -70,6 +71,9 @@ pub trait Host {
 
     /// Calls [`Code::run`] with the node's script engine.
     fn run_code(&self, code: &Code, keys: &mut Keys) -> ProgramResult;
+
+    /// Calls [`NodeApi::count_shared_reads`].
+    fn count_shared_reads(&self, _namespace: NamespaceId, _key: &[u8], _reads: usize) {}
 
     /// Calls [`NodeApi::read_locally`]. Without this, every read is a request.
     fn read_locally(&self, _read: LocalRead, _key: &[u8]) -> Option<Found> {

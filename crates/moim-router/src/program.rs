@@ -252,6 +252,8 @@ impl Plan {
 
     /// Sends the program again until it needs nothing more.
     async fn run_rounds(&mut self, connection: &Connection, mut outcome: Outcome) -> Reply {
+        // A program without keys has not reached the node yet.
+        self.program.is_counted = !self.program.keys.is_empty();
         for _ in 0..ROUNDS_MAX {
             match self.supply(connection, &outcome).await {
                 Ok(true) => outcome = self.attempt(connection).await,

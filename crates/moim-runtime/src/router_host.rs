@@ -75,6 +75,10 @@ impl Host for NodeHandle {
         code.run(keys, &mut self.scripts())
     }
 
+    fn count_shared_reads(&self, namespace: moim_core::NamespaceId, key: &[u8], reads: usize) {
+        self.shared().node.borrow_mut().count_shared_reads(namespace, key, reads);
+    }
+
     fn read_locally(&self, read: LocalRead, key: &[u8]) -> Option<Found> {
         Self::read_locally(self, read, key)
     }

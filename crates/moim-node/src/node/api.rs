@@ -142,6 +142,10 @@ impl NodeApi for Node {
         Self::stored_keys(self)
     }
 
+    fn count_shared_reads(&mut self, namespace: NamespaceId, key: &[u8], reads: usize) {
+        (0..reads).for_each(|_| self.state.count_key(namespace, key, true));
+    }
+
     fn read_locally(
         &mut self,
         read: LocalRead,

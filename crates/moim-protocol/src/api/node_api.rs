@@ -129,6 +129,9 @@ pub trait NodeApi: 'static {
     /// The number of keys that this node stores. It is unknown until the node has counted them.
     fn stored_keys(&self) -> Option<u64>;
 
+    /// Counts further reads of a key that share the outcome of one request.
+    fn count_shared_reads(&mut self, namespace: NamespaceId, key: &[u8], reads: usize);
+
     /// Returns the result of a read between two turns, if this node can answer it alone. `clock` is called at most once,
     /// and must read the machine's clocks. The caller must keep the read in order with its own requests for the key.
     fn read_locally(

@@ -138,7 +138,9 @@ pub(crate) fn probe(router: &Rc<Router>, waited: &WaitedKey) {
     let (namespace, key) = (waited.namespace, waited.key.clone());
     let must_exist = waited.group.is_some();
     let code = Code::single(OwnedArguments::of(&[b"exists", &*key]));
-    let action = Action::Run(Box::new(Program::of(Code { wants_wake_up: true, ..code }, [])));
+    let mut program = Program::of(Code { wants_wake_up: true, ..code }, []);
+    program.is_counted = true;
+    let action = Action::Run(Box::new(program));
     let request = Request { namespace, key, action, r: None, w: None, timeout_ms: None };
     let asker = Rc::downgrade(router);
     let answer = move |outcome| {

@@ -16,18 +16,20 @@ impl NodeState {
     pub fn count_request(&mut self, request: &Request, target: &Target) {
         match request.action.programs() {
             [] => self.count_command(target, request.action.is_read()),
-            [only] if only.code.commands.len() == 1 => {
+            [only] if only.code.commands.len() == 1 && !only.is_counted => {
                 self.count_command(target, only.access() == Access::Read);
             }
             programs => {
-                for program in programs {
+                for program in programs.iter().filter(|it| !it.is_counted) {
                     for command in &program.code.commands {
                         let (key, access) = if program.code.is_transaction {
                             (keys_of(command.borrow()).next(), access_of(command.borrow()))
                         } else {
                             (Some(&*program.keys[0]), program.access())
                         };
-                        self.count_later_command(request.namespace, key, access == Access::Read);
+                        if let Some(key) = key {
+                            self.count_key(request.namespace, key, access == Access::Read);
+                        }
                     }
                 }
             }
@@ -41,10 +43,9 @@ impl NodeState {
         self.add_to_totals(target.namespace, is_read);
     }
 
-    fn count_later_command(&mut self, namespace: NamespaceId, key: Option<&[u8]>, is_read: bool) {
-        if let Some(key) = key
-            && let Some(partition) = self.placement.partition_of(namespace, key)
-        {
+    /// The same for a key that is not located yet.
+    pub fn count_key(&mut self, namespace: NamespaceId, key: &[u8], is_read: bool) {
+        if let Some(partition) = self.placement.partition_of(namespace, key) {
             self.heat.count(namespace, key, partition);
             self.add_to_totals(namespace, is_read);
         }

@@ -41,6 +41,8 @@ export const en = {
     },
     severities: { critical: "Critical", warning: "Warning", note: "Note" },
     checks: {
+      memory: "Memory",
+      crashes: "Crashes",
       password: "Password",
       certificate: "TLS certificate",
       halted: "A server has halted",

@@ -36,6 +36,8 @@ export const ko = {
     },
     severities: { critical: "심각", warning: "경고", note: "참고" },
     checks: {
+      memory: "메모리",
+      crashes: "비정상 종료",
       password: "비밀번호",
       certificate: "TLS 인증서",
       halted: "서버 정지",
