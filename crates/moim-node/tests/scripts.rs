@@ -611,6 +611,7 @@ fn run(script: &str, mutation: Option<Mutation>) -> String {
                     }
                     None if word == "rows" => options.keeps_rows = true,
                     None if word == "skewed" => options.tolerate_skew(),
+                    None if word == "uncorrected" => options.clock_error_ms_max = 7_200_000,
                     None if word == "volatile" => options.is_volatile = true,
                     None if word == "unpaged" => set_paged_bytes(&mut options, 1 << 40),
                     _ => assert!(["apart", "old", "level=6"].contains(&word), "no limit is {word}"),

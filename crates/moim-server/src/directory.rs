@@ -515,7 +515,7 @@ mod tests {
         drop(Directory::open(path).unwrap());
         let file = path.join(FORMAT_FILE);
         let text = std::fs::read_to_string(&file).unwrap();
-        assert!(text.ends_with("disk_format = 5\n"), "{text}");
+        assert!(text.ends_with("disk_format = 7\n"), "{text}");
         for (text, error) in [
             (
                 "disk_format = 9",

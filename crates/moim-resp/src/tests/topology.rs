@@ -103,15 +103,15 @@ fn a_change_in_the_middle_of_a_pipeline_waits_for_its_end() {
 fn a_slot_that_this_node_has_led_since_is_not_sent_back_to_a_node_with_an_older_ring() {
     on_loop(async {
         let (staged, ports, mut client) = after_a_change().await;
-        assert_eq!(client.ask(&["GET a"]).await, [MOVED]);
+        assert_eq!(client.ask(&["GET c"]).await, ["-MOVED 7365 127.0.0.1:7102"]);
         for state in [PeerState::Unreachable, PeerState::Up] {
             staged.set_peer(2, state);
             staged.set_peer(3, state);
             ports.server.look_at_peers();
         }
-        // Node 3 is silent, so it may not have the table that names it again.
-        staged.set_peer(3, PeerState::Silent);
-        assert_eq!(client.ask(&["GET a"]).await, ["nil"]);
+        // Node 2 is silent, so it may not have the table that names it again.
+        staged.set_peer(2, PeerState::Silent);
+        assert_eq!(client.ask(&["GET c"]).await, ["nil"]);
     });
 }
 

@@ -33,7 +33,7 @@ fn old_directory(home: &Path) -> PathBuf {
 }
 
 #[test]
-fn an_old_cluster_starts_at_level_4_and_marks_its_directory() {
+fn an_old_cluster_starts_at_level_6_and_marks_its_directory() {
     let home = tempfile::tempdir().unwrap();
     old_directory(home.path());
     let format_file = home.path().join("format.toml");
@@ -42,8 +42,8 @@ fn an_old_cluster_starts_at_level_4_and_marks_its_directory() {
     let running = Server::open(with_one_slot).unwrap().spawn().unwrap();
     let at = running.addresses().http;
     until("it serves", || call(at, "GET", "/readyz").status == 200);
-    assert!(fs::read_to_string(&format_file).unwrap().contains("disk_format = 6\n"));
-    assert!(call(at, "GET", "/v1/upgrade").text().contains(r#""level":4"#));
+    assert!(fs::read_to_string(&format_file).unwrap().contains("disk_format = 8\n"));
+    assert!(call(at, "GET", "/v1/upgrade").text().contains(r#""level":6"#));
     // Only the raised record can hold this setting.
     until("namespace 7 has one slot", || {
         call(at, "GET", "/v1/namespaces/7").text().contains(r#""slots":"one""#)
@@ -66,7 +66,7 @@ fn data_of_the_first_version_is_served() {
         assert_eq!(get("key:13").status, 404, "it was deleted");
         running.stop(Stop::Gently).unwrap();
         let format = fs::read_to_string(home.path().join("format.toml")).unwrap();
-        assert!(format.contains("disk_format = 6\n"), "{format}");
+        assert!(format.contains("disk_format = 8\n"), "{format}");
         assert!(!data.join("CURRENT").exists(), "the old tables are gone");
     }
 }
