@@ -49,7 +49,7 @@ pub(super) fn start(context: Arc<Context>, data_dir: PathBuf, remove_after_ms: u
             match checked {
                 Ok(()) => log = WarningLog::default(),
                 Err(trouble) => {
-                    log.warn(format!("cannot match the members to the pods: {trouble}"))
+                    log.warn(format!("cannot match the members to the pods: {trouble}"));
                 }
             }
             sleep(CHECK_INTERVAL);
