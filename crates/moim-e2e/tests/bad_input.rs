@@ -174,9 +174,9 @@ fn peers_without_the_secret_are_rejected() -> Result<()> {
     // A hello without a proof is tried with a member's id and with an unknown id.
     let of_member = read_hello(&mut connect(cluster.addresses(2).peer)?)?;
     for node in [None, Some(7)] {
-        let of_release_1 = without_challenge(&of_member, 0x0101, node)?;
-        ensure!(!is_accepted(&cluster, 1, &of_release_1)?, "release 1 was accepted");
-        let hello = without_challenge(&of_member, 0x0108, node)?;
+        let of_release_6 = without_challenge(&of_member, 0x0109, node)?;
+        ensure!(!is_accepted(&cluster, 5, &of_release_6)?, "release 6 was accepted");
+        let hello = without_challenge(&of_member, 0x010a, node)?;
         ensure!(is_accepted(&cluster, 5, &hello)?, "the hello is not valid even without a secret");
         ensure!(!is_accepted(&cluster, 1, &hello)?, "a hello without a proof was accepted");
     }
@@ -211,7 +211,7 @@ fn read_hello(stream: &mut TcpStream) -> Result<Vec<u8>> {
     Ok(body.split_off(4))
 }
 
-/// Ends a hello after the sender's description (docs/internals/peer-protocol.md), and replaces its version and optionally its id.
+/// Removes the challenge from a hello (docs/internals/peer-protocol.md), and replaces its version and optionally its id.
 fn without_challenge(hello: &[u8], protocol: u16, node: Option<u64>) -> Result<Vec<u8>> {
     // Kind, protocol, cluster, settings and run; then node, machine, weight and six strings.
     const NODE_OFFSET: usize = 1 + 2 + 9 + 8 + 8;
@@ -221,7 +221,10 @@ fn without_challenge(hello: &[u8], protocol: u16, node: Option<u64>) -> Result<V
         ensure!(length < 0x80, "a string has a length of more than one byte");
         end += 1 + usize::from(length);
     }
-    let mut body = hello.get(..end).context("the hello is too short")?.to_vec();
+    // The hash of the settings, the record's version and the wish to join come next.
+    let mut body = hello.get(..end + 8 + 8 + 1).context("the hello is too short")?.to_vec();
+    // It has no challenge, and no namespace with one slot.
+    body.extend([0, 0]);
     body[1..3].copy_from_slice(&protocol.to_be_bytes());
     if let Some(node) = node {
         body[NODE_OFFSET..NODE_OFFSET + 8].copy_from_slice(&node.to_be_bytes());

@@ -45,19 +45,24 @@ fn name_each_other(cluster: &Cluster, servers: &[u16]) {
     }
 }
 
+/// Makes every server run this version from its next start on.
+fn use_this_version(cluster: &Cluster) -> Result<()> {
+    let program = moim_binary()?;
+    cluster.configure_all(|server| server.program.clone_from(&program));
+    Ok(())
+}
+
 /// Fills and stops the originals, and copies their directories. The copies name only each other.
+/// All servers then run this version.
 fn fill_and_copy(cluster: &Cluster, name_of_copies: &str) -> Result<Written> {
     cluster.start_founders()?;
     let written = fill(cluster)?;
     stop(cluster, &ORIGINALS)?;
     name_each_other(cluster, &COPIES);
-    let program = moim_binary()?;
+    use_this_version(cluster)?;
     for (original, copy) in ORIGINALS.into_iter().zip(COPIES) {
         copy_directory(cluster, original, copy)?;
-        cluster.configure(copy, |server| {
-            server.set("cluster.name", name_of_copies);
-            server.program.clone_from(&program);
-        });
+        cluster.configure(copy, |server| server.set("cluster.name", name_of_copies));
     }
     Ok(written)
 }
@@ -198,8 +203,8 @@ fn servers_can_move_and_be_renamed() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn servers_of_release_5_can_move_during_their_upgrade() -> Result<()> {
-    moves_and_is_renamed(&Cluster::with_program(&needs::release(5)?, 3, 1)?)
+fn servers_of_release_7_can_move_during_their_upgrade() -> Result<()> {
+    moves_and_is_renamed(&Cluster::with_program(&needs::release(7)?, 3, 1)?)
 }
 
 /// Release 5 stores a server's own new address only with the next change of the cluster record.
@@ -212,13 +217,13 @@ fn a_server_that_has_moved_under_release_5_can_be_upgraded() -> Result<()> {
     cluster.stop(3)?;
     fs::rename(cluster.directory(3), cluster.directory(4))?;
     name_each_other(&cluster, &[4]);
-    for program in [needs::release(5)?, moim_binary()?] {
-        cluster.configure(4, |server| server.program = program);
-        cluster.restart(&[4])?;
-        cluster.await_all_up(&[1, 2, 4])?;
-        cluster.stop(4)?;
-    }
-    Ok(())
+    cluster.restart(&[4])?;
+    cluster.await_all_up(&[1, 2, 4])?;
+    stop(&cluster, &[4, 1, 2])?;
+    use_this_version(&cluster)?;
+    cluster.restart(&[1, 2])?;
+    cluster.restart(&[4])?;
+    cluster.await_all_up(&[1, 2, 4])
 }
 
 #[test]
@@ -248,13 +253,10 @@ fn clones_of_release_5_do_not_vouch_for_each_other() -> Result<()> {
     cluster.start_founders()?;
     stop(&cluster, &[1, 2])?;
     name_each_other(&cluster, &[4, 5]);
-    let program = moim_binary()?;
+    use_this_version(&cluster)?;
     for (original, copy) in [(1, 4), (2, 5)] {
         copy_directory(&cluster, original, copy)?;
-        cluster.configure(copy, |server| {
-            server.set("cluster.name", "staging");
-            server.program.clone_from(&program);
-        });
+        cluster.configure(copy, |server| server.set("cluster.name", "staging"));
     }
     cluster.launch(2)?;
     eventually("the original answers", || cluster.status(2))?;

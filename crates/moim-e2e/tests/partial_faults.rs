@@ -1,7 +1,7 @@
 //! The doctor and the dashboard name each server that is slow, failing or different, and no healthy one.
 
 use anyhow::{Context as _, Result, ensure};
-use moim_e2e::{Cluster, Connection, LinkQuality, Server, eventually, needs, step, wait_until};
+use moim_e2e::{Cluster, Connection, LinkQuality, Server, eventually, step, wait_until};
 use serde_json::Value;
 
 /// The servers judge their delays over this many milliseconds.
@@ -71,16 +71,6 @@ fn links_that_lose_packets_are_reported_until_they_recover() -> Result<()> {
     await_named(&cluster, &["warning slow most"])?;
     cluster.network().set_quality(|_, _| LinkQuality::default());
     await_named(&cluster, &[])
-}
-
-#[test]
-#[ignore = "long, timed"]
-fn the_peers_name_a_server_of_release_6_whose_links_lose_packets() -> Result<()> {
-    let (older, cluster) = (needs::release(6)?, Cluster::with_proxies(3)?);
-    cluster.configure(3, |server| server.program = older);
-    cluster.start_founders()?;
-    lose_packets(&cluster);
-    await_named(&cluster, &["warning slow 3"])
 }
 
 #[test]

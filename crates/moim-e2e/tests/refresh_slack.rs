@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use anyhow::{Result, ensure};
-use moim_e2e::{Cluster, Connection, Server, eventually, moim_binary, needs};
+use moim_e2e::{Cluster, Connection, Server, eventually};
 
 const ALL: [u16; 3] = [1, 2, 3];
 const SET_SLACK: [&str; 4] = ["namespace", "set", "0", "refresh_slack_percent=10"];
@@ -152,34 +152,5 @@ fn the_slack_survives_a_restart_and_a_preset_turns_it_off() -> Result<()> {
     cluster.call(1, &["DEL", "probe"])?;
     cluster.moim(&["namespace", "set", "0", "--for", "sessions"])?.successful()?;
     ensure!(!skips(&mut cluster.redis(1)?)?);
-    Ok(())
-}
-
-#[test]
-#[ignore = "long"]
-fn the_slack_waits_for_feature_level_5() -> Result<()> {
-    let old = needs::release(5)?;
-    let new = moim_binary()?;
-    let cluster = Cluster::start_with(3, |server| {
-        server.long_timeouts();
-        server.program.clone_from(&old);
-    })?;
-    ALL.into_iter().try_for_each(|server| cluster.stop(server))?;
-    cluster.configure_all(|server| {
-        server.program.clone_from(&new);
-        server.flag("--namespace", "1:refresh_slack_percent=10");
-    });
-    cluster.restart(&ALL)?;
-    cluster.await_all_up(&ALL)?;
-    let refusal = cluster.put(1, "/v1/namespaces/0", r#"{"refresh_slack_percent": 10}"#)?;
-    ensure!(refusal.text().contains("needs feature level 5"), "{}", refusal.text());
-    let configured = &mut cluster.redis(1)?;
-    ask(configured, "SELECT 1")?;
-    ensure!(!skips(configured)?);
-
-    crate::upgrades::finish(&cluster)?;
-    cluster.moim(&SET_SLACK)?.successful()?;
-    await_skips(configured, true)?;
-    await_skips(&mut cluster.redis(2)?, true)?;
     Ok(())
 }

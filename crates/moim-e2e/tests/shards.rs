@@ -174,11 +174,9 @@ fn an_upgraded_cluster_removes_a_dead_server_that_has_most_shards() -> Result<()
     cluster.join(&[4])?;
     let written = Writer::fill(&cluster, &[1, 4], Workload { keys: 200, ..Workload::default() })?;
     let program = moim_binary()?;
-    for server in 1..=4 {
-        cluster.stop(server)?;
-        cluster.configure(server, |it| it.program.clone_from(&program));
-        cluster.restart(&[server])?;
-    }
+    (1..=4).try_for_each(|server| cluster.stop(server))?;
+    cluster.configure_all(|it| it.program.clone_from(&program));
+    cluster.restart(&[1, 2, 3, 4])?;
     eventually("the level is raised", || cluster.shell(1, "moim upgrade finish")?.successful())?;
     kill_and_remove(&cluster, 4, &[1, 2, 3], 3)?;
     written.verify(&cluster, &[1, 2, 3])

@@ -101,8 +101,8 @@ fn servers_do_not_wait_if_no_other_can_take_their_clients() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn a_server_shares_its_slot_table_with_release_5_and_redirects_to_it() -> Result<()> {
-    let old = needs::release(5)?;
+fn a_server_shares_its_slot_table_with_release_7_and_redirects_to_it() -> Result<()> {
+    let old = needs::release(7)?;
     let cluster = Cluster::new(3)?;
     cluster.configure_all(Server::long_timeouts);
     cluster.configure(1, endless_notice);

@@ -90,7 +90,7 @@ pub(crate) struct Testbed {
     pub(crate) spans_slots: bool,
     /// Whether the namespace is available and has the default levels.
     pub(crate) has_fenced_steps: bool,
-    /// Whether the cluster orders plain writes and expiry with steps. That needs feature level 4.
+    /// Whether the cluster orders plain writes and expiry with steps. The scenarios expect that only at the latest feature level.
     pub(crate) orders_plain_writes: AtomicBool,
     /// The servers' request timeout.
     pub(crate) timeout: Duration,

@@ -165,7 +165,7 @@ fn five_nodes_stay_atomic_across_slots_in_a_consistent_namespace() -> Result<()>
 /// A cluster of the previous release is upgraded, goes back, and is upgraded again. It suffers faults before and after its
 /// level is raised. No client may get an error from the raise itself.
 fn survives_an_upgrade(spans_slots: bool) -> Result<()> {
-    let (old, new) = (needs::release(5)?, moim_binary()?);
+    let (old, new) = (needs::release(7)?, moim_binary()?);
     let testbed = Testbed { spans_slots, ..Setup::of(old.clone())?.start(3)? };
     let cluster = &testbed.cluster;
     let report = load::run(&testbed, |load| {

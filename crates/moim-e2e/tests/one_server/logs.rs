@@ -1,7 +1,7 @@
 //! The keys, scripts and totals that the logs and `CLIENT LIST` show across servers.
 
 use anyhow::{Context as _, Result, ensure};
-use moim_e2e::{Cluster, Connection, Server, eventually, needs};
+use moim_e2e::{Cluster, Connection, Server, eventually};
 
 use super::{check, probe, run};
 
@@ -16,12 +16,11 @@ const LOGS: [&str; 4] = [
 const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
 
 /// Starts two servers that log every command, with a user `tenant` who may use only its own keys.
-fn start(prepare: impl Fn(&Cluster)) -> Result<Cluster> {
+fn start() -> Result<Cluster> {
     let cluster = Cluster::new(2)?;
     let secret = cluster.write_file("secret", "the secret between the nodes")?;
     cluster.configure_all(Server::long_timeouts);
     cluster.configure_all(|server| server.env("MOIM_NODE_PEER_SECRET_FILE", secret.display()));
-    prepare(&cluster);
     cluster.start_founders()?;
     cluster.await_all_up(&[1, 2])?;
     let mut admin = cluster.redis(1)?;
@@ -47,7 +46,7 @@ fn check_hidden(client: &mut Connection, line: &str, shown: &str, hidden: &str) 
 
 #[test]
 fn the_logs_name_scripts_to_all_readers_and_keys_to_those_who_may_read_them() -> Result<()> {
-    let cluster = start(|_| ())?;
+    let cluster = start()?;
     let mut far = cluster.redis(2)?;
     far.expect(&["HSET", "whale", "field", "a-value"])?;
     far.expect(&["EVAL", "return 1", "1", "whale", "a-value"])?;
@@ -66,28 +65,6 @@ fn the_logs_name_scripts_to_all_readers_and_keys_to_those_who_may_read_them() ->
         ensure!(!cluster.log(server).contains("whale"), "the server's log has a key");
     }
     Ok(())
-}
-
-#[test]
-#[ignore = "long"]
-fn a_server_of_release_6_neither_leaks_keys_nor_receives_them() -> Result<()> {
-    let older = needs::release(6)?;
-    let cluster = start(|cluster| {
-        cluster.configure_all(|server| server.set("node.plain_port_mode", "standalone"));
-        cluster.configure(2, |server| server.program.clone_from(&older));
-    })?;
-    cluster.call(1, &["STRLEN", "new-whale"])?;
-    cluster.call(2, &["HLEN", "old-whale"])?;
-    let (mut admin, mut at_new) = (cluster.redis(1)?, tenant(&cluster, 1)?);
-    let mut at_old = tenant(&cluster, 2)?;
-    for line in LOGS {
-        check(&mut admin, line, "new-whale")?;
-        check(&mut admin, line, "old-whale")?;
-        check_hidden(&mut at_new, line, "\"hlen\"", "whale")?;
-        check_hidden(&mut at_old, line, "\"strlen\"", "new-whale")?;
-    }
-    check_hidden(&mut at_old, "SLOWLOG GET -1 WITHKEYS SLOW", "\"strlen\"", "new-whale")?;
-    check_hidden(&mut at_old, "COMMANDLOG GET -1 WITHKEYS SLOW", "ERR", "new-whale")
 }
 
 #[test]

@@ -77,9 +77,6 @@ fn a_scripts_scan_returns_pages_and_misses_no_key() -> Result<()> {
         fill(&mut client, 9_000)?;
         let (cursor, deleted) = unlink_page(&mut client, "0", "100")?;
         ensure!(deleted == 100, "{deleted}");
-        // A cursor that a script got from version 0.6.0 starts the scan again.
-        let former = (4_u64 << 44).to_string();
-        ensure!(client.expect(&["SCAN", &former])? == client.expect(&["SCAN", "0"])?);
         let mut client = connect(&cluster, 2, database)?;
         ensure!(client.expect(&["EVAL", SUM_OVER_PAGES, "0", "EXISTS"])? == Reply::Integer(8_900));
         let (cursor, deleted) = unlink_page(&mut client, &cursor, "6900")?;

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use moim_e2e::{Cluster, LongLink, Server, needs, wait_until};
+use moim_e2e::{Cluster, LongLink, Server, wait_until};
 
 use self::load::{DATABASES, Load};
 
@@ -21,7 +21,6 @@ const FAULTY: u16 = 5;
 const HEALTHY: [u16; 2] = [1, 3];
 
 const TAKEOVERS: &str = "moim_fence_takeovers_total";
-const GROUP_ROUTES: &str = r#"moim_routes_total{route="group"}"#;
 const MERGING_ROUTES: &str = r#"moim_routes_total{route="merging"}"#;
 
 fn configure(server: &mut Server) {
@@ -113,41 +112,6 @@ fn a_local_fault_causes_no_error_or_repeat() -> Result<()> {
 #[ignore = "long, alone"]
 fn a_local_fault_causes_no_error_or_repeat_while_the_long_link_is_cut() -> Result<()> {
     survive_each_local_fault(true)
-}
-
-#[test]
-#[ignore = "long, alone"]
-fn local_levels_of_release_5_switch_to_groups_when_the_upgrade_is_finished() -> Result<()> {
-    let old = needs::release(5)?;
-    let cluster = Cluster::new(6)?;
-    let new = cluster.server(1).program;
-    cluster.configure_all(|server| {
-        configure(server);
-        server.long_timeouts();
-        server.program.clone_from(&old);
-    });
-    cluster.start_founders()?;
-    let load = Load::new(&cluster, &TWO_IN_EACH_REGION);
-    load.during(|| Ok(()))?;
-    cluster.configure_all(|server| server.program.clone_from(&new));
-    for server in ALL {
-        cluster.stop(server)?;
-        cluster.restart(&[server])?;
-        cluster.await_all_up(&ALL)?;
-    }
-    load.during(|| {
-        ensure!(total(&cluster, &ALL, GROUP_ROUTES)? < 1.0, "a group has run before the finish");
-        ensure!(total(&cluster, &ALL, MERGING_ROUTES)? > 0.0, "no update has merged");
-        load.at_full_speed(|| cluster.moim(&["upgrade", "finish"])?.successful().map(drop))?;
-        let merged = total(&cluster, &ALL, MERGING_ROUTES)?;
-        load.await_rounds(5)?;
-        ensure!(total(&cluster, &ALL, MERGING_ROUTES)? <= merged, "updates still merge");
-        Ok(())
-    })?;
-    for server in TWO_IN_EACH_REGION {
-        ensure!(cluster.metric(server, GROUP_ROUTES)? > 0.0, "server {server} uses no group");
-    }
-    load.await_all_writes(&ALL)
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! A cluster of release 4 is killed under load. Its disks keep open votes and locks of feature
-//! level 3, and this version must settle them in the groups of level 4.
+//! A cluster of an earlier release is killed under load. Its disks keep the open votes and locks
+//! of a retired feature level, and this version must settle them at level 6.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
@@ -7,7 +7,9 @@ use std::thread;
 use anyhow::{Result, bail, ensure};
 use moim_e2e::{Cluster, Connection, Reply, eventually, moim_binary, needs, step, wait_until};
 
-use super::{ALL, BASE_LEVEL, FORMAT_OF_RELEASE_6, ensure_disk_format, ensure_level, set_program};
+use super::{
+    ALL, BASE_LEVEL, LATEST_FORMAT, ensure_disk_format, ensure_level, finish, set_program,
+};
 
 const CLIENTS: usize = 24;
 
@@ -58,10 +60,33 @@ impl Pair {
     }
 }
 
-#[test]
-#[ignore = "long"]
-fn release_4_is_killed_under_transactions_and_restarts_without_one_member() -> Result<()> {
-    let old = needs::release(4)?;
+macro_rules! releases {
+    ($($name:ident: $number:literal,)*) => {$(
+        mod $name {
+            #[test]
+            #[ignore = "long"]
+            fn restarts_with_all_members() -> anyhow::Result<()> {
+                super::restart_whole($number)
+            }
+
+            #[test]
+            #[ignore = "long"]
+            fn restarts_without_one_member() -> anyhow::Result<()> {
+                super::restart_without_one_member($number)
+            }
+        }
+    )*};
+}
+
+releases! {
+    release_4: 4,
+    release_5: 5,
+    release_6: 6,
+}
+
+/// Kills a cluster of a release during transactions. The servers are set to run this version.
+fn killed_cluster(release: u32) -> Result<(Cluster, Vec<Pair>)> {
+    let old = needs::release(release)?;
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();
         server.program.clone_from(&old);
@@ -69,9 +94,23 @@ fn release_4_is_killed_under_transactions_and_restarts_without_one_member() -> R
     eventually("an update succeeds", || cluster.call(1, &["INCR", "first"]))?;
     let mut pairs: Vec<_> = (0..CLIENTS).map(Pair::new).collect();
     kill_under_load(&cluster, &mut pairs)?;
-
-    step!("two members settle the open transactions at level 4");
     set_program(&cluster, &ALL, &moim_binary()?);
+    Ok((cluster, pairs))
+}
+
+fn restart_whole(release: u32) -> Result<()> {
+    let (cluster, mut pairs) = killed_cluster(release)?;
+    cluster.start_founders()?;
+    increment_all(&cluster, &ALL, &mut pairs)?;
+
+    step!("the counters continue at the latest level");
+    finish(&cluster)?;
+    increment_all(&cluster, &ALL, &mut pairs)
+}
+
+fn restart_without_one_member(release: u32) -> Result<()> {
+    let (cluster, mut pairs) = killed_cluster(release)?;
+    step!("two members settle the open transactions");
     cluster.restart(&[1, 2])?;
     ensure_level(&cluster, BASE_LEVEL)?;
     increment_all(&cluster, &[1, 2], &mut pairs)?;
@@ -82,7 +121,7 @@ fn release_4_is_killed_under_transactions_and_restarts_without_one_member() -> R
     increment_all(&cluster, &ALL, &mut pairs)?;
     cluster.kill(&[1])?;
     increment_all(&cluster, &[2, 3], &mut pairs)?;
-    ensure_disk_format(&cluster, &ALL, FORMAT_OF_RELEASE_6)
+    ensure_disk_format(&cluster, &ALL, LATEST_FORMAT)
 }
 
 fn kill_under_load(cluster: &Cluster, pairs: &mut [Pair]) -> Result<()> {

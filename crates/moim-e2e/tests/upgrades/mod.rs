@@ -2,18 +2,22 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `previous_release` | clusters that this version shares with releases 5 to 7 |
-//! | `stopped_clusters` | the stopped cluster of each release up to 5 |
-//! | `killed_cluster` | a cluster of release 4 that was killed under load |
+//! | `previous_release` | clusters that this version shares with release 7 |
+//! | `retired_levels` | running clusters below feature level 6, which this version rejects |
+//! | `stopped_clusters` | the stopped cluster of each release up to 6 |
+//! | `killed_cluster` | clusters of releases 4 to 6 that were killed under load |
+//! | `killed_regions` | two data centres of release 5 that were killed during a split |
 //! | `old_tables` | the sorted tables of release 5 |
-//! | `scripts_and_scans` | the texts that scripts store, and scans, on release 6 and on this version |
+//! | `scripts_and_scans` | the texts that scripts store, and scans, on release 7 and on this version |
 //! | `sloppy_databases` | the databases that the upgrade makes strict |
 //! | `load` | clients that write during an upgrade |
 
 mod killed_cluster;
+mod killed_regions;
 mod load;
 mod old_tables;
 mod previous_release;
+mod retired_levels;
 mod scripts_and_scans;
 mod sloppy_databases;
 mod stopped_clusters;
@@ -26,17 +30,15 @@ use moim_e2e::{Cluster, eventually};
 
 const ALL: [u16; 3] = [1, 2, 3];
 
-/// This version's highest feature level, and the disk format of that level.
+/// This version's highest feature level, and the disk format of that level. A node that
+/// starts under a record of a retired level writes that format too.
 const LATEST_LEVEL: u8 = 7;
 const LATEST_FORMAT: u32 = 8;
 
-/// The disk format of level 5, and of a node that runs under a record of a retired level.
-const FORMAT_OF_RELEASE_6: u32 = 6;
-
-/// The level at which this version shares a cluster with release 5, and the disk format
+/// The level at which this version shares a cluster with release 7, and the disk format
 /// of that level.
-const BASE_LEVEL: u8 = 4;
-pub(crate) const BASE_FORMAT: u32 = 5;
+const BASE_LEVEL: u8 = 6;
+pub(crate) const BASE_FORMAT: u32 = 7;
 
 fn set_program(cluster: &Cluster, servers: &[u16], program: &Path) {
     for &server in servers {
@@ -46,6 +48,14 @@ fn set_program(cluster: &Cluster, servers: &[u16], program: &Path) {
 
 fn stop(cluster: &Cluster, servers: &[u16]) -> Result<()> {
     servers.iter().try_for_each(|&server| cluster.stop(server))
+}
+
+/// Restarts a server with another program.
+fn replace(cluster: &Cluster, server: u16, program: &Path) -> Result<()> {
+    cluster.stop(server)?;
+    set_program(cluster, &[server], program);
+    cluster.restart(&[server])?;
+    cluster.await_all_up(&cluster.founders())
 }
 
 pub(crate) fn ensure_disk_format(cluster: &Cluster, servers: &[u16], format: u32) -> Result<()> {
@@ -62,14 +72,9 @@ fn ensure_level(cluster: &Cluster, level: u8) -> Result<()> {
     Ok(())
 }
 
-/// Raises a cluster of three servers from the base level to the latest one.
+/// Raises the base level to the latest one, and waits until the first three servers have marked their directories.
 pub(crate) fn finish(cluster: &Cluster) -> Result<()> {
-    finish_from(cluster, BASE_LEVEL)
-}
-
-/// Raises the level, and waits until all three servers have marked their directories.
-fn finish_from(cluster: &Cluster, level: u8) -> Result<()> {
-    ensure_level(cluster, level)?;
+    ensure_level(cluster, BASE_LEVEL)?;
     cluster.moim(&["upgrade", "finish"])?.successful()?;
     ensure_level(cluster, LATEST_LEVEL)?;
     eventually("all directories are marked", || ensure_disk_format(cluster, &ALL, LATEST_FORMAT))

@@ -1,5 +1,4 @@
-//! The tables of release 5 serve as they are, and that release reads the tables that
-//! this version writes before `moim upgrade finish`.
+//! The tables of release 5 serve as they are, beside the tables of this version.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -11,7 +10,7 @@ use std::{fs, thread};
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step};
 
-use super::{LATEST_FORMAT, ensure_disk_format, set_program};
+use super::{LATEST_LEVEL, ensure_level, set_program};
 
 /// The number of strings, and of hashes, that each stage writes.
 const SESSIONS: u32 = 300;
@@ -80,7 +79,7 @@ fn replace(cluster: &Cluster, program: &Path) -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn old_tables_serve_without_a_rewrite_and_a_server_can_go_back() -> Result<()> {
+fn old_tables_serve_without_a_rewrite() -> Result<()> {
     let old = needs::release(5)?;
     let new = moim_binary()?;
     let cluster = Cluster::start_with(1, |server| {
@@ -100,14 +99,9 @@ fn old_tables_serve_without_a_rewrite_and_a_server_can_go_back() -> Result<()> {
     let second = tables(&cluster)?;
     ensure!(second != first, "this version has written no table");
 
-    step!("the server goes back");
-    replace(&cluster, &old)?;
-    check(&cluster, 2 * SESSIONS)?;
-
     step!("the next feature level rewrites nothing, and serves tables of both formats");
-    replace(&cluster, &new)?;
     cluster.moim(&["upgrade", "finish"])?.successful()?;
-    eventually("the directory is marked", || ensure_disk_format(&cluster, &[1], LATEST_FORMAT))?;
+    ensure_level(&cluster, LATEST_LEVEL)?;
     check(&cluster, 2 * SESSIONS)?;
     ensure!(tables(&cluster)? == second, "the tables were rewritten");
     write(&cluster, 2 * SESSIONS..3 * SESSIONS)?;

@@ -1,12 +1,9 @@
 //! Scripts store the same texts on the previous release and on this version. Scans go on through an upgrade.
 
-use std::path::Path;
-
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, moim_binary, needs};
 
-use super::previous_release::replace;
-use super::{ALL, BASE_LEVEL, finish_from};
+use super::{ALL, finish, replace};
 use crate::listings::{Scan, Scanner, fill};
 
 /// Returns texts from which an application may build members and key names. The order of a table's
@@ -29,17 +26,18 @@ const TEXTS: &str = "
         end
     end";
 
-fn start(program: &Path) -> Result<Cluster> {
+fn start() -> Result<Cluster> {
+    let program = needs::release(7)?;
     Cluster::start_with(3, |server| {
         server.long_timeouts();
-        server.program = program.into();
+        server.program.clone_from(&program);
     })
 }
 
 #[test]
 #[ignore = "long"]
 fn scripts_find_the_members_that_they_stored_on_the_previous_release() -> Result<()> {
-    let cluster = start(&needs::release(6)?)?;
+    let cluster = start()?;
     let script =
         format!("{TEXTS} return redis.call('SADD', KEYS[1], 0.1 + 0.2, 1e15, unpack(texts))");
     let added = |server| cluster.call(server, &["EVAL", &script, "1", "texts"]);
@@ -56,16 +54,18 @@ fn scripts_find_the_members_that_they_stored_on_the_previous_release() -> Result
         replace(&cluster, server, &moim_binary()?)?;
         ensure_known()?;
     }
-    finish_from(&cluster, 5)?;
+    finish(&cluster)?;
     ensure_known()
 }
 
 /// Each step of the upgrade has whole scans, and one page of scans that last through all steps.
-fn scan_through_upgrade(release: u32, level: u8) -> Result<()> {
-    let cluster = start(&needs::release(release)?)?;
+#[test]
+#[ignore = "long"]
+fn scans_go_on_through_an_upgrade() -> Result<()> {
+    let cluster = start()?;
     let live = fill(&cluster, 8_000)?;
     let all = || [Scanner::Connection, Scanner::Script].map(Scan::new);
-    let finish = |scans: [Scan; 2]| {
+    let read_to_end = |scans: [Scan; 2]| {
         scans.into_iter().try_for_each(|it| it.finish(&cluster, &ALL, &live).map(drop))
     };
     let [mut long, mut script] = all();
@@ -73,21 +73,9 @@ fn scan_through_upgrade(release: u32, level: u8) -> Result<()> {
         long.read_page(&cluster, server)?;
         replace(&cluster, server, &moim_binary()?)?;
         long.read_page(&cluster, server)?;
-        finish(all())?;
+        read_to_end(all())?;
     }
     script.read_page(&cluster, 1)?;
-    finish_from(&cluster, level)?;
-    finish([long, script])
-}
-
-#[test]
-#[ignore = "long"]
-fn scans_go_on_through_an_upgrade_from_release_6() -> Result<()> {
-    scan_through_upgrade(6, 5)
-}
-
-#[test]
-#[ignore = "long"]
-fn scans_go_on_through_an_upgrade_from_release_5() -> Result<()> {
-    scan_through_upgrade(5, BASE_LEVEL)
+    finish(&cluster)?;
+    read_to_end([long, script])
 }

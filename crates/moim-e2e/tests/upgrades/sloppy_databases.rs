@@ -3,8 +3,7 @@
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, eventually, moim_binary, needs};
 
-use super::previous_release::replace;
-use super::set_program;
+use super::{replace, set_program};
 
 const KEYS: usize = 300;
 

@@ -1,11 +1,11 @@
-//! This version opens the stopped cluster of each release up to 5, and runs it at feature level 4 without a vote.
+//! This version opens the stopped cluster of each release up to 6, and runs it at feature level 6 without a vote.
 
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, eventually, moim_binary, needs, step};
 
 use super::{
-    ALL, BASE_FORMAT, BASE_LEVEL, FORMAT_OF_RELEASE_6, ensure_disk_format, ensure_level,
-    ensure_refused, finish, set_program, stop,
+    ALL, BASE_LEVEL, LATEST_FORMAT, ensure_disk_format, ensure_level, ensure_refused, finish,
+    set_program, stop,
 };
 
 const KEYS: i64 = 50;
@@ -34,6 +34,7 @@ releases! {
     release_3: 3,
     release_4: 4,
     release_5: 5,
+    release_6: 6,
 }
 
 fn open_whole(release: u32) -> Result<()> {
@@ -42,22 +43,21 @@ fn open_whole(release: u32) -> Result<()> {
     ALL.into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
     ensure_level(&cluster, BASE_LEVEL)?;
     use_base_level(&cluster)?;
-    ensure_disk_format(
-        &cluster,
-        &ALL,
-        if release == 5 { BASE_FORMAT } else { FORMAT_OF_RELEASE_6 },
-    )?;
+    ensure_disk_format(&cluster, &ALL, LATEST_FORMAT)?;
+
+    step!("neither its own release nor the previous one opens a directory now");
+    cluster.stop(3)?;
+    ensure_refused(&cluster, 3, &needs::release(release)?)?;
+    ensure_refused(&cluster, 3, &needs::release(7)?)?;
+    set_program(&cluster, &[3], &moim_binary()?);
+    cluster.restart(&[3])?;
 
     step!("the data is still whole at the latest level");
     cluster.await_all_up(&ALL)?;
     finish(&cluster)?;
     ALL.into_iter().try_for_each(|server| ensure_data(&cluster, server, release))?;
     ensure!(cluster.call(3, &["INCR", "counter"])? == Reply::Integer(KEYS + 1));
-
-    step!("neither its own release nor the previous one opens a directory now");
-    cluster.stop(3)?;
-    ensure_refused(&cluster, 3, &needs::release(release)?)?;
-    ensure_refused(&cluster, 3, &needs::release(5)?)
+    Ok(())
 }
 
 fn open_one_by_one(release: u32) -> Result<()> {
