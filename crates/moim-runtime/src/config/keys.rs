@@ -467,7 +467,7 @@ pub(super) const NAMESPACE_KEYS: &[Key<NamespaceConfig>] = &[
     ),
     key!(
         refresh_slack_percent by read_refresh_slack,
-        "EXPIRE, GETEX and their relatives write nothing if they would extend a deadline by less than this share of the new time to live. A key can then expire that much early, so do not use it for locks. 0 means that every refresh is written. It needs feature level 5."
+        "EXPIRE, GETEX and their relatives write nothing if they would extend a deadline by less than this share of the new time to live. A key can then expire that much early, so do not use it for locks. 0 means that every refresh is written."
     ),
     key!(
         max_pair_bytes,
