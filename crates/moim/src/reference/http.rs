@@ -12,6 +12,14 @@ const METHODS: [&str; 5] = ["get", "put", "post", "patch", "delete"];
 /// The prefixes of the routes that applications use. Each other route gets one line.
 const DETAILED: [&str; 5] = ["/v1/batch", "/v1/keys/", "/v1/kv/", "/v1/lock/", "/v1/watch/"];
 
+/// The parameters that the page describes once.
+const COMMON_PARAMETERS: [&str; 5] = ["namespace", "key", "r", "w", "timeout"];
+const PARAMETER_HEAD: [&str; 4] = ["Parameter", "In", "Type", "Description"];
+
+/// The responses that a route only lists by their status.
+const COMMON_ERRORS: [&str; 2] =
+    ["#/components/responses/Problem", "#/components/responses/Unavailable"];
+
 pub(super) fn page(api: &Value) -> Page {
     let mut page = Page::new("HTTP API");
     page.add(description(&api["info"]));
@@ -21,6 +29,12 @@ pub(super) fn page(api: &Value) -> Page {
          authentication with the name and password of a [user](../operations/security.md#users).",
     );
     page.add("## Keys, locks and watches");
+    page.add(format!(
+        "Each error has a [Problem](#problem) document that gives the cause. Status 503 has the header `Retry-After`, \
+         and always means this: {}",
+        description(&api["components"]["responses"]["Unavailable"])
+    ));
+    let mut common = BTreeSet::new();
     let mut others = Vec::new();
     let mut used = BTreeSet::new();
     for (path, item) in members(&api["paths"]) {
@@ -29,13 +43,20 @@ pub(super) fn page(api: &Value) -> Page {
             let route = format!("`{} {path}`", method.to_ascii_uppercase());
             if DETAILED.iter().any(|prefix| path.starts_with(prefix)) {
                 page.add(format!("### {route}"));
-                add_operation(&mut page, api, item, &item[method]);
+                add_operation(&mut page, api, item, &item[method], &mut common);
                 collect_references(api, item, &mut used);
             } else {
                 others.push([route, sentence(text(&item[method]["summary"]))]);
             }
         }
     }
+    assert_eq!(
+        common.len(),
+        COMMON_PARAMETERS.len(),
+        "routes describe them differently: {common:?}"
+    );
+    page.add("## Common parameters");
+    page.table(PARAMETER_HEAD, common.into_iter());
     page.add("## Response headers");
     let headers = members(&api["components"]["responses"])
         .flat_map(|(_, response)| members(&response["headers"]))
@@ -65,7 +86,14 @@ fn collect_references<'a>(api: &'a Value, value: &'a Value, found: &mut BTreeSet
     }
 }
 
-fn add_operation(page: &mut Page, api: &Value, item: &Value, operation: &Value) {
+/// Adds a route to the page, and the rows of its common parameters to `common`.
+fn add_operation(
+    page: &mut Page,
+    api: &Value,
+    item: &Value,
+    operation: &Value,
+    common: &mut BTreeSet<[String; 4]>,
+) {
     page.add(
         format!("{} {}", sentence(text(&operation["summary"])), description(operation)).trim(),
     );
@@ -78,17 +106,26 @@ fn add_operation(page: &mut Page, api: &Value, item: &Value, operation: &Value) 
             description(parameter),
         ]
     });
-    page.table(["Parameter", "In", "Type", "Description"], parameters);
+    let (shared, own): (Vec<_>, Vec<_>) =
+        parameters.partition(|[name, ..]| COMMON_PARAMETERS.contains(&name.trim_matches('`')));
+    let names: Vec<_> = shared.iter().map(|[name, ..]| name.as_str()).collect();
+    page.add(format!("[Common parameters](#common-parameters): {}.", names.join(", ")));
+    common.extend(shared);
+    page.table(PARAMETER_HEAD, own.into_iter());
     if !operation["requestBody"].is_null() {
         page.add(format!("Request body: {}.", body(resolve(api, &operation["requestBody"]))));
     }
-    let responses = members(&operation["responses"]).map(|(status, response)| {
+    let (errors, responses): (Vec<_>, Vec<_>) = members(&operation["responses"])
+        .partition(|(_, response)| COMMON_ERRORS.contains(&text(&response["$ref"])));
+    let responses = responses.into_iter().map(|(status, response)| {
         let response = resolve(api, response);
         let headers = code_list(members(&response["headers"]).map(|(name, _)| name));
         let headers = if headers.is_empty() { headers } else { format!(" Headers: {headers}.") };
         [status.clone(), body(response), description(response) + &headers]
     });
     page.table(["Status", "Body", "Description"], responses);
+    let errors: Vec<_> = errors.into_iter().map(|(status, _)| status.as_str()).collect();
+    page.add(format!("Errors: {}.", errors.join(", ")));
 }
 
 fn add_schema(page: &mut Page, name: &str, schema: &Value) {

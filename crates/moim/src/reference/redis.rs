@@ -32,12 +32,15 @@ pub(super) fn page() -> Page {
          and the rest get `ERR unknown command`. Except for [Moim's own commands](#moim), Redis's \
          documentation describes the arguments. A command's row has its differences from Redis, and \
          [Redis compatibility](../redis-compatibility.md) has the general ones.\n\n\
-         *Arguments* counts the words after the command's name. The flags are those that `COMMAND \
-         INFO` returns.",
+         `COMMAND INFO` returns the arity and the flags of a command. Each command with subcommands \
+         also has `HELP`.",
     );
     let mut notes = notes_by_command();
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for command in CommandReference::all() {
+        if command.name.ends_with("|help") {
+            continue;
+        }
         groups.entry(command.group).or_default().push(command);
     }
     for (group, mut commands) in groups {
@@ -46,7 +49,7 @@ pub(super) fn page() -> Page {
         let rows = commands.iter().map(|command| {
             row(command, &notes.remove(display_name(command.name).as_str()).unwrap_or_default())
         });
-        page.table(["Command", "Arguments", "Description", "Flags"], rows);
+        page.table(["Command", "Description"], rows);
         if group == "moim" {
             let described = OWN_SYNTAX.lines().map(|line| line.split(' ').next().unwrap());
             let served = commands.iter().map(|command| display_name(command.name));
@@ -79,15 +82,8 @@ fn notes_by_command() -> BTreeMap<&'static str, String> {
     notes
 }
 
-fn row(command: &CommandReference, notes: &str) -> [String; 4] {
-    let count = usize::from(command.arity.unsigned_abs()) - command.name.split('|').count();
-    let or_more = if command.arity < 0 { " or more" } else { "" };
-    [
-        format!("`{}`", display_name(command.name)),
-        format!("{count}{or_more}"),
-        sentence(command.summary) + notes,
-        command.flags.join(", "),
-    ]
+fn row(command: &CommandReference, notes: &str) -> [String; 2] {
+    [format!("`{}`", display_name(command.name)), sentence(command.summary) + notes]
 }
 
 fn display_name(name: &str) -> String {
