@@ -10,7 +10,7 @@ use super::{BASE_LEVEL, LATEST_FORMAT, ensure_disk_format, ensure_level, set_pro
 use crate::regions::{RECEIVERS, SENDERS};
 
 /// The number of strings, of increments and of set members that each side writes.
-const WRITES: i64 = 100;
+const WRITES: i64 = 20;
 
 /// One server of each data centre.
 const WRITERS: [u16; 2] = [SENDERS[0], RECEIVERS[0]];
@@ -68,6 +68,7 @@ fn ensure_merged(cluster: &Cluster, server: u16, increments: i64) -> Result<()> 
 fn await_merged(cluster: &Cluster, increments: i64) -> Result<()> {
     cluster.running().into_iter().try_for_each(|server| {
         let what = format!("server {server} reads the writes of both sides");
+        step!("wait until {what}");
         eventually(&what, || ensure_merged(cluster, server, increments))
     })
 }

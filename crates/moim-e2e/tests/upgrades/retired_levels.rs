@@ -74,6 +74,7 @@ fn a_member_exits_beside_release_7_until_its_upgrade_is_finished() -> Result<()>
     let cluster = upgrade_too_early(7)?;
 
     step!("a new server does not join");
+    set_program(&cluster, &[4], &moim_binary()?);
     cluster.launch(4)?;
     wait_until("its log names the remedy", || Ok(cluster.log(4).contains(REMEDY)))?;
     ensure!(cluster.members(1)?.len() == 3, "it has joined");
