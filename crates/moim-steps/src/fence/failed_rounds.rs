@@ -184,7 +184,7 @@ impl FencedGroup {
                 let (ballot, phase) = (lead.ballot(), std::mem::take(&mut lead.phase));
                 (lead.is_sealed, lead.wants_seal) = (false, true);
                 self.note_given_up(ballot, phase.batch(), cx.state);
-                self.end_step(serial, true, cx);
+                self.end_step(serial, None, true, cx);
                 cx.shared.ready.push(self.id);
             }
             Phase::Voting(batch)

@@ -176,7 +176,7 @@ impl Fence {
                 && step.replies.is_empty()
                 && !needs_confirmation
             {
-                group.end_step(Some(serial), step.has_remote_latches, cx);
+                group.end_step(Some(serial), None, step.has_remote_latches, cx);
                 decide(Some(op), Decision::Done(Owners::new()), cx.state);
             } else {
                 cx.shared.ready.push(group.id);
@@ -400,7 +400,7 @@ impl FencedGroup {
     pub(super) fn end_round(&mut self, batch: &Batch, holders: Owners, cx: &mut Context<'_>) {
         cx.shared.ready.push(self.id);
         if let Some(refusal) = &batch.refusal {
-            self.end_step(None, true, cx);
+            self.end_step(None, None, true, cx);
             self.note_replaced(&refusal.batch, cx.state);
             return decide(batch.step, Decision::Differs(refusal.keys.clone()), cx.state);
         }
@@ -409,7 +409,7 @@ impl FencedGroup {
         // The owners end the latches of an entry when they store it.
         let needs_message =
             batch.entry.is_none() && (batch.has_remote_latches || batch.check.is_none());
-        self.end_step(batch.serial(), needs_message, cx);
+        self.end_step(batch.serial(), batch.entry.as_deref(), needs_message, cx);
         let decision = if self.has_single_voter() && cx.state.keeps(FenceRule::SyncedReplies) {
             Decision::Unsynced(batch.reveals)
         } else if let Some(own_batch) = batch.stored_in {

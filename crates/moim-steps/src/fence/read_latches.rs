@@ -7,7 +7,7 @@
 
 use moim_core::NodeId;
 use moim_protocol::api::{BatchId, DiskRoom, ReplicaError};
-use moim_protocol::message::fence::{GroupMessage, StepId};
+use moim_protocol::message::fence::{Entry, GroupMessage, StepId};
 use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
 use moim_protocol::target::{Asker, Target};
@@ -64,7 +64,7 @@ impl Fence {
         state.end_latches(id, |reason| reason == Reason::Step(step));
         self.with_group(id, state, |group, cx| {
             if group.lead.as_ref().is_some_and(|lead| lead.ballot() == step.ballot) {
-                group.end_step(Some(step.number), true, cx);
+                group.end_step(Some(step.number), None, true, cx);
             }
         });
     }
@@ -133,10 +133,11 @@ impl FencedGroup {
         }
     }
 
-    /// Records that a step of this leader has ended, or that a round without a step is chosen.
+    /// Records that a step of this leader has ended, or that a round without a step is chosen. `entry` is the step's finished entry.
     pub(super) fn end_step(
         &mut self,
         serial: Option<u64>,
+        entry: Option<&Entry>,
         needs_message: bool,
         cx: &mut Context<'_>,
     ) {
@@ -156,8 +157,13 @@ impl FencedGroup {
             ballot: lead.round.id.ballot,
             number: *releases.released.insert(releases.ended),
         };
+        // The other owners can finish an entry before their leader has voted for it.
+        let skipped = entry.filter(|_| self.voted < lead.round.id);
         cx.shared.ready.push(self.id);
         self.latching_reads.settle_own(step.ballot);
+        if let Some(entry) = skipped {
+            self.note_overwrites(step, entry, cx.state);
+        }
         self.release(step, cx.state);
     }
 
