@@ -99,7 +99,7 @@ async fn collect(
             Ok(Some(frame)) => frame,
             Ok(None) => break,
             Err(_) if Instant::now() >= deadline => return Err(slow(patience)),
-            Err(_) if share.is_some_and(Share::is_wanted) => {
+            Err(_) if share.is_some_and(Share::gives_way) => {
                 let why = "the body stopped arriving while other requests needed its memory";
                 return Err(BodyRefused::Other(Kind::SlowBody.because(why)));
             }

@@ -136,7 +136,14 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
     let Ok(from) = stream.socket().peer_addr() else { return };
     let plain = (!stream.is_encrypted()).then(|| Plain::new(from));
     let stream = SharedStream::new(stream);
-    let (is_answering, is_reclaimable) = (Cell::new(false), Cell::new(false));
+    let (is_answering, reclaimable) = (Cell::new(false), Cell::new(None));
+    let reclaims = |held_bytes| {
+        let is_wanted = site.memory.reclaims();
+        if let Some(redis) = site.context.redis.upgrade().filter(|_| is_wanted) {
+            redis.note_reclaimed("HTTP".to_owned(), from, held_bytes);
+        }
+        is_wanted
+    };
     let service = service_fn(|mut request: Request<Incoming>| {
         if request.headers().contains_key(DEADLINE_HEADER)
             && let Some(presence) = Presence::of(&stream.get())
@@ -145,12 +152,16 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
         }
         async {
             is_answering.set(true);
+            let body_bytes = hyper::body::Body::size_hint(request.body()).lower();
             let mut reply = match &plain {
                 Some(plain) => plain.answer(site, request).await,
                 None => dispatch::answer(site, from.ip(), request).await,
             };
             is_answering.set(false);
-            is_reclaimable.set(reply.extensions().get::<Reclaimable>().is_some());
+            reclaimable.set(reply.extensions().get::<Reclaimable>().copied());
+            if reply.status() == hyper::StatusCode::REQUEST_TIMEOUT {
+                reclaims(body_bytes);
+            }
             stream.get().note_reply(Instant::now());
             // A load balancer chooses another server only for a new connection.
             if settings.disconnects_when_cut_off
@@ -163,8 +174,8 @@ async fn converse(site: &Rc<Site>, stream: Stream, mut stopped: watch::Receiver<
             Ok::<_, Infallible>(reply)
         }
     });
-    let is_wanted = || is_reclaimable.get() && site.memory.is_wanted();
-    let io = TokioIo::new(Patient::new(stream.clone(), settings.send_patience, &is_wanted));
+    let gives_way = || reclaimable.get().is_some_and(|Reclaimable(bytes)| reclaims(bytes));
+    let io = TokioIo::new(Patient::new(stream.clone(), settings.send_patience, &gives_way));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(settings.head_patience)

@@ -3,9 +3,9 @@
 //! A request that finds no room waits. If all of them waited, none would finish, so one request at a time may exceed the limit.
 //! While a request waits, the clients that hold memory and have stalled are disconnected.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,9 +24,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a client that holds memory may stall while other requests wait for it.
 pub(super) const STALLED: Duration = Duration::from_secs(1);
 
-/// Marks a large response that the server may abandon, because its request has changed nothing.
+/// Marks a large response that the server may abandon, because its request has changed nothing. It holds the size.
 #[derive(Clone, Copy)]
-pub(super) struct Reclaimable;
+pub(super) struct Reclaimable(pub(super) u64);
 
 /// The memory that all requests share. Only the node's thread uses it, but a response's body must be `Send`.
 pub(super) struct Budget {
@@ -34,8 +34,16 @@ pub(super) struct Budget {
     patience: Duration,
     bytes: AtomicU64,
     is_exceeded: AtomicBool,
-    /// Each waiting request holds a reference.
-    waiters: Arc<()>,
+    line: Mutex<Line>,
+}
+
+/// The requests that wait for memory.
+#[derive(Default)]
+struct Line {
+    /// Each request holds a reference. The newest is last.
+    waiters: Vec<Weak<()>>,
+    /// Until then only the newest request gets memory. The older ones have probably stalled like the client that has just gone.
+    newest_first_until: Option<Instant>,
 }
 
 /// One request's part of the budget. Dropping it frees that part.
@@ -49,13 +57,31 @@ pub(super) struct Share {
 impl Budget {
     /// Creates a budget for which a request waits no longer than `patience`.
     pub(super) fn new(bytes_max: u64, patience: Duration) -> Arc<Self> {
-        let (bytes, is_exceeded, waiters) = Default::default();
-        Arc::new(Self { bytes_max, patience, bytes, is_exceeded, waiters })
+        let (bytes, is_exceeded, line) = Default::default();
+        Arc::new(Self { bytes_max, patience, bytes, is_exceeded, line })
     }
 
-    /// Whether a request waits for memory.
-    pub(super) fn is_wanted(&self) -> bool {
-        Arc::strong_count(&self.waiters) > 1
+    /// Returns the line, whose last request still waits.
+    fn line(&self) -> MutexGuard<'_, Line> {
+        let mut line = self.line.lock().unwrap_or_else(PoisonError::into_inner);
+        while line.waiters.pop_if(|it| it.strong_count() == 0).is_some() {}
+        line
+    }
+
+    /// Returns whether a stalled client must give up its memory, because a request waits for it.
+    pub(super) fn reclaims(&self) -> bool {
+        let mut line = self.line();
+        let is_wanted = !line.waiters.is_empty();
+        if is_wanted {
+            line.newest_first_until = Some(Instant::now() + 10 * POLL_INTERVAL);
+        }
+        is_wanted
+    }
+
+    fn is_turn_of(&self, waiter: &Weak<()>) -> bool {
+        let line = self.line();
+        line.newest_first_until.is_none_or(|until| until <= Instant::now())
+            || line.waiters.last().is_some_and(|newest| newest.ptr_eq(waiter))
     }
 
     pub(super) fn share(self: &Arc<Self>) -> Arc<Share> {
@@ -94,8 +120,14 @@ impl Share {
 
     /// Adds bytes as soon as there is room for them.
     pub(super) async fn grow(&self, bytes: u64) -> Result<(), Refusal> {
-        let _waiter = Arc::clone(&self.budget.waiters);
-        while !self.try_grow(bytes) {
+        if self.try_grow(bytes) {
+            return Ok(());
+        }
+        let place = Arc::new(());
+        let waiter = Arc::downgrade(&place);
+        self.budget.line().waiters.retain(|it| it.strong_count() > 0);
+        self.budget.line().waiters.push(waiter.clone());
+        while !(self.budget.is_turn_of(&waiter) && self.try_grow(bytes)) {
             if Instant::now() >= self.deadline {
                 let mut problem = Kind::Overloaded.because(format!(
                     "the values of other requests fill their limit of {} bytes; retry later, or raise node.memory_bytes",
@@ -109,9 +141,9 @@ impl Share {
         Ok(())
     }
 
-    /// Whether other requests wait for the memory of this one.
-    pub(super) fn is_wanted(&self) -> bool {
-        self.is_large() && self.budget.is_wanted()
+    /// Returns whether this stalled request must give up its memory.
+    pub(super) fn gives_way(&self) -> bool {
+        self.is_large() && self.budget.reclaims()
     }
 
     fn is_large(&self) -> bool {
@@ -125,7 +157,8 @@ impl Share {
         is_read: bool,
     ) -> HttpReply {
         if is_read && self.is_large() {
-            reply.extensions_mut().insert(Reclaimable);
+            let bytes = hyper::body::Body::size_hint(reply.body()).lower();
+            reply.extensions_mut().insert(Reclaimable(bytes));
         }
         if let Either::Left(body) = reply.body_mut() {
             let Ok(whole) = http_body_util::BodyExt::collect(&mut *body).await;
@@ -158,6 +191,25 @@ impl AsRef<[u8]> for Counted {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn the_newest_request_gets_the_memory_of_a_stalled_one() {
+        let budget = Budget::new(0, Duration::from_mins(1));
+        let [stalled, older, newer] = [(); 3].map(|()| budget.share());
+        assert!(stalled.try_grow(1 << 20) && !stalled.gives_way());
+        let reclaim = async {
+            assert!(stalled.gives_way());
+            budget.line().newest_first_until = Some(Instant::now() + Duration::from_mins(1));
+            drop(stalled);
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            _ = older.grow(1 << 20) => panic!("the older request came first"),
+            grown = newer.grow(1 << 20) => assert!(grown.is_ok()),
+            () = reclaim => {}
+        }
+    }
 
     #[test]
     fn one_request_may_exceed_the_budget_and_small_requests_never_wait() {

@@ -17,8 +17,8 @@ use super::memory::STALLED;
 pub(super) struct Patient<'a> {
     stream: SharedStream,
     patience: Duration,
-    /// Whether other requests wait for the memory of the response.
-    is_wanted: &'a dyn Fn() -> bool,
+    /// Returns whether the stalled client must go, because other requests wait for the memory of its response.
+    gives_way: &'a dyn Fn() -> bool,
     /// The start of a wait for the client, and the timer of its next check.
     waiting: Option<(Instant, Pin<Box<Sleep>>)>,
 }
@@ -27,17 +27,18 @@ impl<'a> Patient<'a> {
     pub(super) fn new(
         stream: SharedStream,
         patience: Duration,
-        is_wanted: &'a dyn Fn() -> bool,
+        gives_way: &'a dyn Fn() -> bool,
     ) -> Self {
-        Self { stream, patience, is_wanted, waiting: None }
+        Self { stream, patience, gives_way, waiting: None }
     }
 
-    /// Passes `progress` on, or fails if it has been pending for too long.
-    fn within<T>(
+    /// Passes `progress` on, or fails if it has been pending for too long. `parts` are the bytes that wait.
+    fn within(
         &mut self,
         cx: &mut Context<'_>,
-        progress: Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>> {
+        progress: Poll<io::Result<usize>>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         if progress.is_ready() {
             self.waiting = None;
             return progress;
@@ -47,20 +48,17 @@ impl<'a> Patient<'a> {
             self.waiting.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(interval))));
         loop {
             ready!(timer.as_mut().poll(cx));
-            if (self.is_wanted)() {
-                let address = self.stream.get().socket().peer_addr().ok();
-                tracing::warn!(
-                    ?address,
-                    "disconnected an HTTP client that had stopped reading, because other clients need its memory"
-                );
-                break;
+            // A slow reader makes room long before the socket reports it.
+            let written = self.stream.get().write_directly(parts);
+            if let Ok(bytes @ 1..) = written {
+                self.waiting = None;
+                return Poll::Ready(Ok(bytes));
             }
-            if since.elapsed() >= self.patience {
-                break;
+            if (self.gives_way)() || since.elapsed() >= self.patience {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             timer.as_mut().reset(Instant::now() + interval / 4);
         }
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -81,7 +79,7 @@ impl AsyncWrite for Patient<'_> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let progress = Pin::new(&mut *self.stream.get()).poll_write(cx, bytes);
-        self.within(cx, progress)
+        self.within(cx, progress, &[io::IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -90,7 +88,7 @@ impl AsyncWrite for Patient<'_> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let progress = Pin::new(&mut *self.stream.get()).poll_write_vectored(cx, slices);
-        self.within(cx, progress)
+        self.within(cx, progress, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -103,6 +101,6 @@ impl AsyncWrite for Patient<'_> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let progress = Pin::new(&mut *self.stream.get()).poll_shutdown(cx);
-        self.within(cx, progress)
+        self.within(cx, progress.map_ok(|()| 0), &[]).map_ok(drop)
     }
 }

@@ -12,6 +12,7 @@
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -190,9 +191,8 @@ impl RedisServer {
     }
 
     /// Counts and logs a connection that is closed because of the memory that it holds.
-    pub(crate) fn note_reclaimed(&self, connection: &Connection, now: Instant) {
-        let name = connection.session.borrow().name.clone();
-        let (address, held_bytes) = (connection.peer, connection.charged_bytes() as u64);
+    pub fn note_reclaimed(&self, name: String, address: SocketAddr, held_bytes: u64) {
+        let now = Instant::now();
         self.count(|stats| {
             stats.connections_overfull += 1;
             if stats.last_stalled.as_ref().is_some_and(|last| {

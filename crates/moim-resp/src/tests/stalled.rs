@@ -1,6 +1,7 @@
 //! Clients that stop reading or sending pay for the memory that they hold. Other clients lose nothing.
 
 use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use moim_protocol::options::Options;
 use tokio::io::AsyncWriteExt as _;
@@ -10,6 +11,7 @@ use tokio::task::spawn_local;
 use super::harness::{Client, encode};
 use super::pacing::{MIB, bulk, exchange, oks, sets, small, until, with, with_value};
 use crate::RespSettings;
+use crate::buffers::Shortage;
 
 /// A reply of this size does not fit into the kernel's buffers of a stalled client.
 const LARGE: usize = 8 * MIB;
@@ -131,6 +133,62 @@ fn small_commands_do_not_wait_for_stalled_clients_and_large_reads_run_again() {
         assert_eq!(ports.server.stats().connections_overfull, 0);
         drop(frozen);
         exchange(&mut new, b"", &[&bulk(LARGE), b":1\r\n".as_slice()].concat()).await;
+    });
+}
+
+#[test]
+fn a_small_read_that_cannot_run_again_does_not_wait_for_stalled_clients() {
+    with(limits(60_000), |ports, _| async move {
+        let mut client = Client::connect(ports.plain).await;
+        store(&mut client, "SET page", "+OK\r\n").await;
+        let mut frozen = Vec::new();
+        for _ in 0..10 {
+            frozen.push(stalled(ports.plain, &encode("GET page")).await);
+        }
+        until(|| ports.server.is_over_budget() && ports.server.stats().throttled > 0).await;
+        let throttled = ports.server.stats().throttled;
+        let mut new = Client::connect(ports.plain).await;
+        assert_eq!(new.ask(&["XREAD BLOCK 1 STREAMS events 0"]).await, ["nil*"]);
+        assert!(ports.server.stats().throttled - throttled < 10);
+        assert_eq!(ports.server.stats().connections_overfull, 0);
+    });
+}
+
+#[test]
+fn a_slow_reader_keeps_its_connection() {
+    with(limits(1_000), |ports, _| async move {
+        let mut client = Client::connect(ports.plain).await;
+        store(&mut client, "SET page", "+OK\r\n").await;
+        let mut slow = stalled(ports.plain, &encode("GET page")).await;
+        let reply = bulk(LARGE);
+        let (start, rest) = reply.split_at(MIB);
+        for piece in start.chunks(32 << 10) {
+            exchange(&mut slow, b"", piece).await;
+            tokio::time::sleep(Duration::from_millis(60)).await;
+            ports.server.reclaim(Shortage::Replies, Instant::now());
+        }
+        exchange(&mut slow, b"", rest).await;
+    });
+}
+
+#[test]
+fn a_client_that_writes_before_it_reads_gets_the_job_that_it_has_popped() {
+    let (settings, options) = limits(1);
+    with((RespSettings { unread_timeout_ms: 300, ..settings }, options), |ports, _| async move {
+        let mut client = Client::connect(ports.plain).await;
+        store(&mut client, "RPUSH jobs", ":1\r\n").await;
+        let mut worker = stalled(ports.plain, &encode("LPOP jobs")).await;
+        worker.stream.write_all(&sets("a", 40, 1_000_000)).await.unwrap();
+        exchange(&mut worker, b"", &bulk(LARGE)).await;
+    });
+}
+
+#[test]
+fn a_slow_sender_does_not_hold_up_other_large_commands() {
+    with(limits(60_000), |ports, _| async move {
+        let _slow = stalled(ports.plain, &with_value("SET other", LARGE)[..100_000]).await;
+        until(|| ports.server.stats().input_bytes == 100_000).await;
+        store(&mut Client::connect(ports.plain).await, "SET page", "+OK\r\n").await;
     });
 }
 

@@ -30,10 +30,15 @@ impl Worker {
             self.give_up_memory(true);
         } else if is_queue_too_large && !server.reclaim(Shortage::Commands, now) {
             self.give_up_memory(false);
-        } else if self.crammed || (self.connection.charged_bytes() > 0 && server.spare_bytes() == 0)
-        {
+        } else if self.lacks_memory_of_others() {
             server.reclaim(Shortage::Replies, now);
         }
+    }
+
+    fn lacks_memory_of_others(&self) -> bool {
+        let (server, own) = (&self.connection.server, self.connection.charged_bytes());
+        (self.crammed && server.buffers_bytes() - own > server.settings.buffers_bytes_max / 4)
+            || (own > 0 && server.spare_bytes() == 0)
     }
 
     fn release_buffers(&mut self) {
@@ -77,6 +82,10 @@ impl Worker {
         let (seen, settings) = (&self.connection.seen, &self.connection.server.settings);
         let after = |since: Instant, limit_ms| Some(since + Duration::from_millis(limit_ms));
         if !self.output.is_empty() {
+            // A client that writes before it reads gets an error and then all its replies (`patience`).
+            if self.owes_write_reply && (self.crammed || self.lingering.is_some()) {
+                return None;
+            }
             let limit_ms = if self.owes_write_reply {
                 settings.unread_timeout_ms
             } else {
@@ -99,7 +108,8 @@ impl Worker {
     /// Drops the commands that have not started, and closes the connection. A client that reads still gets its replies.
     fn give_up_memory(&mut self, is_stalled: bool) {
         let connection = Rc::clone(&self.connection);
-        connection.server.note_reclaimed(&connection, self.now);
+        let name = connection.session.borrow().name.clone();
+        connection.server.note_reclaimed(name, connection.peer, connection.charged_bytes() as u64);
         (self.begin, self.input, self.parser) = (0, Vec::new(), Parser::default());
         while self.backlog.next_commands().is_some() {}
         self.keep_for_repeat(false);

@@ -32,9 +32,18 @@ impl Worker {
     /// Whether the memory for commands has room for an input buffer of this size.
     #[inline]
     pub(super) fn has_room_for_input(&self, bytes: usize) -> bool {
-        let server = &self.connection.server;
-        let others = server.buffers.command_bytes.get() - self.connection.command_bytes.get();
-        others + bytes <= server.settings.buffers_bytes_max / 2
+        self.command_bytes_of_others() + bytes
+            <= self.connection.server.settings.buffers_bytes_max / 2
+    }
+
+    /// Whether the other connections hold almost no memory for commands.
+    pub(super) fn has_few_rivals(&self) -> bool {
+        self.command_bytes_of_others() <= self.connection.server.settings.buffers_bytes_max / 16
+    }
+
+    #[inline]
+    fn command_bytes_of_others(&self) -> usize {
+        self.connection.server.buffers.command_bytes.get() - self.connection.command_bytes.get()
     }
 
     /// Makes this connection the receiver if it has input and it is its turn. Returns whether it did.

@@ -28,8 +28,10 @@ impl Worker {
         }
         let line = self.parser.arguments(&self.input[self.begin..]);
         let verb = Verb::of(line.get(0));
-        let demand = demand(verb, if verb.has_many_keys() { (line.len() - 1).max(1) } else { 1 });
+        let mut demand =
+            demand(verb, if verb.has_many_keys() { (line.len() - 1).max(1) } else { 1 });
         let touches = matches!(verb, Verb::MetaGet) && line.skip(2).any(|it| it.starts_with(b"T"));
+        demand.is_pure &= !touches;
         self.awaited_reply.note(verb, is_quiet(verb, line));
         let Some(load) = self.admit_memcached(demand, touches) else { return false };
         let number = self.open_command(demand.index, verb.name());
@@ -95,8 +97,7 @@ fn demand(verb: Verb, keys: usize) -> Demand {
         is_read: verb.returns_values(),
         is_write: verb.writes(),
         is_exec: false,
-        // `mg` can create a key, or hand out the right to refresh it.
-        is_pure: matches!(verb, Verb::Get | Verb::Gets),
+        is_pure: matches!(verb, Verb::Get | Verb::Gets | Verb::MetaGet),
         may_block: false,
     }
 }

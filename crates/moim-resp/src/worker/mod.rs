@@ -541,12 +541,14 @@ impl Worker {
     fn write(&mut self, context: &mut Context<'_>) -> bool {
         let mut count = 0;
         while !self.output.is_empty() || self.take_next_replies() {
-            let stream = Pin::new(&mut self.stream);
-            let written =
-                self.output.write(|parts| match stream.poll_write_vectored(context, parts) {
+            let (stream, is_suspect) = (&mut self.stream, self.connection.is_reclaimed.get());
+            let written = self.output.write(|parts| {
+                match Pin::new(&mut *stream).poll_write_vectored(context, parts) {
                     Poll::Ready(written) => written,
+                    Poll::Pending if is_suspect => stream.write_directly(parts),
                     Poll::Pending => Err(ErrorKind::WouldBlock.into()),
-                });
+                }
+            });
             match written {
                 Ok((bytes, _)) if bytes > 0 => count += bytes,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,

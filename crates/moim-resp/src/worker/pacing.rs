@@ -171,9 +171,11 @@ impl Worker {
         // A second run would not be tracked after `CLIENT CACHING`, and would not see the same stream entries as new.
         let may_repeat =
             may_be_large && is_pure && !may_block && self.connection.tracker.borrow().is_none();
+        // The reply of a pure read can be dropped, so a mere guess is no reason to wait.
+        let needed_bytes = if is_pure { likely } else { reply_bytes };
         let lacks_memory = match known_bytes {
             Some(bytes) => !server.has_room_for_reply(bytes),
-            None => may_be_large && !may_repeat && server.spare_bytes() / 2 < reply_bytes,
+            None => may_be_large && !may_repeat && server.reply_room_bytes(1) < needed_bytes,
         } && server.is_over_budget();
         if lacks_memory {
             server.reclaim(Shortage::Replies, self.now);

@@ -198,9 +198,9 @@ impl Worker {
             return true;
         }
         let wanted = (length + growth(length, READ_BYTES)).max(BUFFER_BYTES);
-        // A command that will not fit must not take the memory that smaller ones could use.
-        if !self.has_room_for_input(wanted.max(self.parser.declared_bytes())) && !self.is_receiver()
-        {
+        // A command that will not fit must not take the memory that smaller ones could use, unless few of them want it.
+        let declared = if self.has_few_rivals() { 0 } else { self.parser.declared_bytes() };
+        if !self.has_room_for_input(wanted.max(declared)) && !self.is_receiver() {
             let allowance = self.connection.server.allowance_bytes();
             if length < allowance.max(capacity) {
                 self.input.reserve_exact(allowance.saturating_sub(length));

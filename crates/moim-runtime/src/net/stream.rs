@@ -197,9 +197,9 @@ impl Stream {
         }
     }
 
-    /// Like [`Self::try_write_vectored`], but asks the kernel even if the runtime considers the socket
-    /// full. The runtime does not notice free room while a task occupies its thread.
-    pub(crate) fn write_directly(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+    /// Writes without waiting, and asks the kernel even if the runtime considers the socket full. The runtime does not
+    /// notice free room while a task occupies its thread, or until a third of the socket's buffer is free.
+    pub fn write_directly(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         let socket = SockRef::from(&self.socket);
         match &mut self.tls {
             None => socket.send_vectored(parts),
