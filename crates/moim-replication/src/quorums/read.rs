@@ -656,7 +656,7 @@ impl Quorums {
         self.observe_late(&read, state);
         for holder in &read.holders {
             if matches!(holder.reply, HolderReply::Asked(..)) && read.job.admitted.counts_misses {
-                state.missed_deadline(holder.node);
+                state.missed_deadline(holder.node, waited_ms);
             }
         }
         self.answer_unread(read, waited_ms, state);

@@ -638,7 +638,7 @@ impl Quorums {
         let waited_ms = op.admitted.waited_ms(state.now.mono_ms);
         for node in op.votes.close(&ReplicaError::NoAnswer(waited_ms)) {
             if op.admitted.counts_misses {
-                state.missed_deadline(node);
+                state.missed_deadline(node, waited_ms);
             }
         }
         if let Some(answer) = op.take_answer(WriteOp::failure) {

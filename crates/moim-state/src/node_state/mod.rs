@@ -468,9 +468,9 @@ impl NodeState {
         }
     }
 
-    pub fn missed_deadline(&mut self, node: NodeId) {
+    pub fn missed_deadline(&mut self, node: NodeId, waited_ms: u32) {
         if node != self.own() {
-            self.peers.missed(node, self.now.mono_ms, &self.options);
+            self.peers.missed(node, waited_ms, self.now.mono_ms, &self.options);
         }
     }
 

@@ -232,9 +232,12 @@ impl Peers {
         }
     }
 
-    /// Records that a request to a peer timed out.
-    pub(crate) fn missed(&mut self, node: NodeId, mono_ms: u64, options: &Options) {
-        if let Some(peer) = self.by_id.get_mut(&node) {
+    /// Records that a request to a peer timed out after `waited_ms`. It does not count if the peer has returned meanwhile,
+    /// because the outage has then lost it.
+    pub(crate) fn missed(&mut self, node: NodeId, waited_ms: u32, mono_ms: u64, options: &Options) {
+        if let Some(peer) = self.by_id.get_mut(&node)
+            && (peer.state != PeerState::Up || peer.since_mono_ms + u64::from(waited_ms) <= mono_ms)
+        {
             peer.missed = peer.missed.saturating_add(1);
             peer.judge(mono_ms, options);
         }
@@ -421,6 +424,21 @@ mod tests {
     use moim_core::ring::Member;
 
     use super::*;
+
+    #[test]
+    fn the_requests_that_an_outage_has_lost_do_not_count_against_a_peer_that_has_returned() {
+        let (options, node) = (Options::default(), NodeId(2));
+        let mut peers = two_peers(&options);
+        let miss_many = |peers: &mut Peers, mono_ms| {
+            (0..options.missed_deadlines_max)
+                .for_each(|_| peers.missed(node, 3_000, mono_ms, &options));
+            peers.state(node)
+        };
+        assert_eq!(miss_many(&mut peers, 4_000), PeerState::Skipped);
+        peers.heard(node, 4_100, &options);
+        assert_eq!(miss_many(&mut peers, 5_000), PeerState::Up);
+        assert_eq!(miss_many(&mut peers, 8_000), PeerState::Skipped);
+    }
 
     /// Nodes 2 and 3, connected at time 0.
     fn two_peers(options: &Options) -> Peers {

@@ -203,9 +203,9 @@ impl Delivery {
     }
 
     pub(crate) fn forward_deadline(&mut self, op: ForwardOp, state: &mut NodeState) {
-        state.missed_deadline(op.node);
         let waited_ms = state.now.mono_ms.saturating_sub(op.started_mono_ms);
         let waited_ms = u32::try_from(waited_ms).unwrap_or(u32::MAX);
+        state.missed_deadline(op.node, waited_ms);
         self.quorums.finish(
             op.job.origin,
             Outcome::Failed(Failure::Timeout { node: op.node, waited_ms }),
