@@ -144,7 +144,10 @@ impl Machine {
                         }
                     }
                 }
-                Effect::Adopted(_) | Effect::Introduced(_) | Effect::Learned(_) => {}
+                Effect::Pin(_)
+                | Effect::Adopted(_)
+                | Effect::Introduced(_)
+                | Effect::Learned(_) => {}
                 Effect::Disconnect(_, why) | Effect::Warning(why) | Effect::Halted(why) => {
                     panic!("a node of a healthy cluster reported a problem: {why}")
                 }

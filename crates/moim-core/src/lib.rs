@@ -9,7 +9,6 @@
 //! | [`merkle`] | hash sums of a replica's data, by expiry slice | Dynamo 2007, section 4.7; `AdHash`, 1997 |
 //! | [`quorum`] | N, R, W, consistency levels and vote counting | Gifford 1979; etcd's `quorum` package |
 //! | [`register`] | a value that a majority decides once | Paxos, Lamport 2001 |
-//! | [`backup`] | the ranges that a backup may skip or reuse | – |
 //! | [`hidden`] | the keys in which nodes store locks and commit records | Percolator, 2010 |
 //! | [`codec`] | binary encoding of these types | – |
 //! | [`maps`] | ordered maps that compile to little code | – |
@@ -18,7 +17,6 @@
 //! Start reading at [`object::Object::join`]. The rest of the design exists so that this one function is enough to
 //! reconcile replicas.
 
-pub mod backup;
 pub mod clock;
 pub mod codec;
 pub mod hidden;

@@ -115,7 +115,7 @@ fn redis_loads_an_rdb_file_and_import_reads_each_format_back() -> Result<()> {
     let cluster = filled_cluster()?;
     let expected = read_all(&mut cluster.redis(1)?)?;
     cluster.kill(&[3])?;
-    let rdb = export(&cluster, "dump.rdb", &["--all-namespaces"])?;
+    let rdb = export(&cluster, "dump.rdb", &[])?;
     let (_server, mut redis) = load(&cluster, Path::new("redis-server"), &rdb)?;
     for ((command, expected), found) in READS.iter().zip(&expected).zip(read_all(&mut redis)?) {
         ensure!(found == *expected, "{command}: Redis has {found}, Moim has {expected}");

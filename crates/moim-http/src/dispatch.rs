@@ -158,7 +158,7 @@ async fn handle(
         Page::Batch => batch::answer(site, caller, request, body).await,
         Page::Objects
         | Page::Fingerprint
-        | Page::Deltas
+        | Page::Cuts
         | Page::Restore
         | Page::BackupSource
         | Page::SavedUsers

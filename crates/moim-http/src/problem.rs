@@ -84,7 +84,7 @@ impl Kind {
             }
             Self::Conflict => ("conflict", "The key has siblings", StatusCode::CONFLICT),
             Self::Locked => ("locked", "The lock request was rejected", StatusCode::CONFLICT),
-            Self::Gone => ("gone", "The position has left the log", StatusCode::GONE),
+            Self::Gone => ("gone", "The requested state is gone", StatusCode::GONE),
             Self::ConditionFailed => {
                 ("condition-failed", "The condition does not hold", StatusCode::PRECONDITION_FAILED)
             }

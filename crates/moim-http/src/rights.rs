@@ -35,7 +35,7 @@ impl Requirement {
             Page::Watch => Command("moim.watch"),
             Page::Keys | Page::Fingerprint => Command("scan"),
             Page::Objects => Command(if method.is_safe() { "dump" } else { "restore" }),
-            Page::Deltas | Page::BackupSource => Command("dump"),
+            Page::Cuts | Page::BackupSource => Command("dump"),
             Page::SlowLog => Command("slowlog|get"),
             Page::Usage => Command("dbsize"),
 

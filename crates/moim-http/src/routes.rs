@@ -13,7 +13,7 @@ pub(super) enum Page {
     Batch,
     Objects,
     Fingerprint,
-    Deltas,
+    Cuts,
     Restore,
     BackupSource,
     SavedUsers,
@@ -87,7 +87,8 @@ pub(super) const ROUTES: &[Route] = &[
     route("/v1/batch", POST, Page::Batch),
     route("/v1/objects/{namespace}", &[Method::GET, Method::HEAD, Method::POST], Page::Objects),
     route("/v1/fingerprints/{namespace}", READ, Page::Fingerprint),
-    route("/v1/deltas/{namespace}", POST, Page::Deltas),
+    route("/v1/cuts", POST, Page::Cuts),
+    route("/v1/cuts/{id}", &[Method::PUT, Method::DELETE], Page::Cuts),
     route("/v1/backup/source", READ, Page::BackupSource),
     route(
         "/v1/restores/{namespace}",

@@ -34,6 +34,7 @@ use moim_core::ring::{Member, PartitionCount};
 use moim_core::{MachineId, NodeId};
 use moim_node::Node;
 use moim_protocol::api::{BatchId, DiskRoom, Effect, Input, Outcome, ReadId};
+use moim_protocol::cut::PinWork;
 use moim_protocol::keyspace::{META_RECORD, StoredTrees, TREES_END};
 use moim_protocol::membership::{Hello, MemberInfo};
 use moim_protocol::message::Message;
@@ -138,6 +139,8 @@ struct World {
     trace: Option<Trace>,
     /// Whether requests are collected, so that a node takes them in one turn.
     collects: bool,
+    /// The id of the last cut.
+    last_cut: Option<u64>,
     /// The bytes that anti-entropy has sent.
     exchanged_bytes: usize,
     out: String,
@@ -202,6 +205,7 @@ impl World {
             shards,
             trace: None,
             collects: false,
+            last_cut: None,
             exchanged_bytes: 0,
             out: String::new(),
         };
@@ -324,6 +328,13 @@ impl World {
                     .expect("memory does not fail");
                 machine.inputs.push(Input::Listed(read, Ok(page.into())));
             }
+            Effect::Pin(work) => match *work {
+                PinWork::Take(_, view) => {
+                    view.fill(machine.disk.snapshot_with(machine.unsynced.iter().map(|it| &it.1)));
+                }
+                PinWork::Read(read) => machine.inputs.push(read.run()),
+                PinWork::Drop(_) => writeln!(self.out, "{id} drops a pin").unwrap(),
+            },
             Effect::Send(to, message) => self.network.push_back((id, to.0, message)),
             Effect::Reply(request, outcome) => {
                 self.answers.insert(request, outcome);

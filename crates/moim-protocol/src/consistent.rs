@@ -75,8 +75,7 @@ pub enum Operation {
     /// Reads the writes of the request's key from the log. Returns [`Outcome::Changes`](crate::Outcome), or
     /// [`Failure::HistoryGone`](crate::failure::Failure).
     Changes(Watch),
-    /// Reads the keys of the whole group that have changed since this position. With `None`, the result has only the
-    /// current position. Returns an [`Objects::Delta`](crate::objects::Objects), or
+    /// A backup through a server of 0.7.0 sends this during an upgrade. It returns
     /// [`Failure::HistoryGone`](crate::failure::Failure).
     Delta(Option<Hlc>),
 }

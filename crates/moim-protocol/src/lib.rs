@@ -57,6 +57,7 @@ pub mod api;
 pub mod boot;
 pub mod consensus;
 pub mod consistent;
+pub mod cut;
 pub mod digests;
 mod disk;
 pub mod exchange;

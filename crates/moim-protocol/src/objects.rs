@@ -2,16 +2,17 @@
 //! asks other nodes. `quorums/objects` explains the rules.
 
 use bytes::Bytes;
-use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
-use moim_core::merkle::Cell;
+use moim_core::merkle::{Cell, Place};
 use moim_core::object::Object;
 use moim_core::ring::Partition;
+use moim_core::{NamespaceId, NodeId};
 
 use crate::found::Found;
+use crate::keyspace;
 use crate::stored::without_bytes;
 
-/// The chunk or survey that an [`Action::Objects`](crate::request::Action::Objects) reads.
+/// What an [`Action::Objects`](crate::request::Action::Objects) reads or does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Query {
     /// A chunk of one partition. It contains only keys that start with the request's key.
@@ -30,13 +31,32 @@ pub enum Query {
         /// The last partition.
         last: Partition,
     },
+    /// A part of the request's key, which a chunk of a cut has returned as a stub.
+    Elements {
+        /// The key's partition.
+        partition: Partition,
+        /// The node that the stub names.
+        holder: NodeId,
+        /// The rank of the first element.
+        from: u64,
+    },
+    /// Takes a cut.
+    Cut {
+        /// Whether it has all namespaces, and not only that of the request.
+        is_whole: bool,
+    },
+    /// Lets the members keep the pins of the request's cut for this many milliseconds.
+    Keep(u32),
 }
 
 impl Query {
     /// The first and the last partition that the query reads.
     pub fn partitions(self) -> (Partition, Partition) {
         match self {
-            Self::Chunk { partition, .. } => (partition, partition),
+            Self::Chunk { partition, .. } | Self::Elements { partition, .. } => {
+                (partition, partition)
+            }
+            Self::Cut { .. } | Self::Keep(_) => unreachable!("the node takes and keeps cuts"),
             Self::Survey { first, last } => (first, last),
         }
     }
@@ -49,48 +69,15 @@ pub enum Objects {
     Chunk(Chunk),
     /// The result of a [`Query::Survey`], in the order of the partitions.
     Survey(Vec<Summary>),
-    /// The result of an [`Operation::Delta`](crate::consistent::Operation).
-    Delta(Delta),
-}
-
-/// The keys of a consistent group that have changed since a position in its log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Delta {
-    /// The keys, with their states at the end of the log.
-    pub keys: Vec<(Bytes, KeyState)>,
-    /// The keys are those that have changed up to this position.
-    pub position: Hlc,
-    /// Whether the log has entries after that position.
-    pub has_more: bool,
-}
-
-/// The state of a key in a [`Delta`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyState {
-    /// The key does not exist.
-    Deleted,
-    /// The encoded object. A collection has all its elements.
-    Object(Bytes),
-    /// The value did not fit into the answer.
-    Omitted,
-    /// A paged collection with this digest. The node that has asked [keeps](crate::api::NodeApi::kept_state) it from its own copy.
-    Paged(u128),
-}
-
-/// A node's version of a [`KeyState::Paged`].
-#[derive(Debug)]
-pub enum KeptState {
-    /// Its pages stay on disk while this value exists.
-    Kept(Found),
-    /// The node has not applied it so far.
-    Awaited,
-    /// The node does not have it.
-    Missing,
-}
-
-/// Returns the live values of a [`KeyState::Object`], or `None` if it cannot be decoded.
-pub fn decode_found(encoded: Bytes, wall_ms: u64) -> Option<Found> {
-    Object::decode(encoded).ok().map(|object| found(&object, wall_ms))
+    /// The result of a [`Query::Elements`]: the encoded part, and the rank of the next one.
+    Elements(Bytes, Option<u64>),
+    /// The result of a [`Query::Cut`] or a [`Query::Keep`].
+    Cut {
+        /// The cut's id.
+        id: u64,
+        /// Its time, in Unix milliseconds.
+        wall_ms: u64,
+    },
 }
 
 /// Returns the result of reading an object.
@@ -108,7 +95,7 @@ pub fn found(object: &Object, wall_ms: u64) -> Found {
 /// The live keys in a range of hashes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// The keys in hash order, with their live values. A collection has all its elements.
+    /// The keys in hash order, with their live values. A collection has all its elements, unless a cut returns its stub.
     pub entries: Vec<(Bytes, Found)>,
     /// The first hash of the next chunk, or `None` after the partition's last chunk.
     pub next_hash: Option<u32>,
@@ -189,6 +176,8 @@ pub enum Part {
     HintedPartitions,
     /// The roots of the Merkle trees of the partitions that the node serves. The answer is [`Answer::Partitions`].
     Roots,
+    /// The elements of this key from this rank on. Only a pin answers it, with [`Answer::Elements`].
+    Elements(Bytes, u64),
 }
 
 /// The keys that a listing reads.
@@ -202,6 +191,20 @@ pub struct Span {
     pub only: Vec<u32>,
 }
 
+impl Span {
+    /// The start and the exclusive end of the persisted keys that a listing reads.
+    pub fn range(&self, place: Place) -> (Bytes, Bytes) {
+        let (from, _) = keyspace::data_range(place.partition, place.namespace, self.from_hash);
+        (from, end_of_hash(place, self.only.last().copied().unwrap_or(u32::MAX)))
+    }
+}
+
+/// The exclusive end of the persisted keys with this hash.
+pub fn end_of_hash(place: Place, hash: u32) -> Bytes {
+    let range = |hash| keyspace::data_range(place.partition, place.namespace, hash);
+    hash.checked_add(1).map_or_else(|| range(0).1, |next| range(next).0)
+}
+
 /// A node's answer to a [`Question`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
@@ -209,6 +212,8 @@ pub enum Answer {
     Listing(Listing),
     /// Partitions in ascending order, each with the root of its tree.
     Partitions(Vec<(Partition, Cell)>),
+    /// An encoded part of a collection, and the rank of the next one.
+    Elements(Bytes, Option<u64>),
 }
 
 /// A chunk of one node's keys, including the deleted ones.
@@ -229,4 +234,6 @@ pub enum Listed {
     Object(Bytes),
     /// The object's digest.
     Digest(u128),
+    /// The digest of a large collection in a pin, and the collection with all its elements.
+    Whole(u128, Bytes),
 }

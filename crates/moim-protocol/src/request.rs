@@ -84,8 +84,10 @@ pub enum Action {
     /// Reads objects for a backup, including the writes that only fallbacks hold. The request's write level says which
     /// writes the result must contain. Returns [`Outcome::Objects`](crate::outcome::Outcome::Objects).
     Objects {
-        /// The chunk or survey to read.
+        /// What to read.
         query: Query,
+        /// The cut to read, or `None` for the current data.
+        cut: Option<u64>,
         /// Whether to return a result even if too few nodes answer.
         allow_incomplete: bool,
     },
@@ -129,7 +131,7 @@ impl Action {
     /// Whether the action goes to the leader of its group in a consistent namespace.
     pub fn needs_leader(&self) -> bool {
         match self {
-            Self::Keys(_) | Self::Objects { query: Query::Chunk { .. }, .. } => true,
+            Self::Keys(_) | Self::Objects { query: Query::Chunk { .. }, cut: None, .. } => true,
             Self::Idle => false,
             _ => self.is_of_key(),
         }

@@ -406,6 +406,12 @@ rules! {
 rules! {
     /// A rule that only a rare order of events needs. [`Mutation::Unguarded`](crate::mutations::Mutation) switches it off.
     Safeguard:
+    /// A member pins its disk for a cut only while no vote, lock or entry is open there.
+    SettledPins "guard-settled-pins",
+    /// A member that has pinned its disk acknowledges no later write until all members have done so.
+    FrozenPins "guard-frozen-pins",
+    /// A read of a cut fails if any member of that cut fails.
+    AllPins "guard-all-pins",
     /// A superseded write gets more time while it waits for a reachable owner.
     SlowTieBreaker "guard-slow-tie-breaker",
     /// A superseded write keeps its timestamp while a silent owner may have returned it to a reader.

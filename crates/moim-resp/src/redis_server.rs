@@ -175,9 +175,9 @@ impl RedisServer {
         server.node.handle().shared().record_listener.set(move |()| {
             if let Some(server) = listener.upgrade() {
                 server.refresh_users();
-                if server.router.follow_record() {
+                if let Some(is_replaced) = server.router.follow_record() {
                     server.keyspace_lines.clear();
-                    server.invalidate_own_clients();
+                    server.invalidate_clients_with(|it| it.only.is_none_or(&is_replaced));
                 }
             }
         });

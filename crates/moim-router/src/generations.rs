@@ -31,17 +31,16 @@ impl Table {
 }
 
 impl Router {
-    /// Takes the generations from the cluster record, and returns whether they have changed. The host must call this at
-    /// its start and for each new record.
-    pub fn follow_record(&self) -> bool {
-        let current = self.node.record(|it| it.map(|it| it.replacements.current.clone()));
-        let Some(current) = current else { return false };
+    /// Takes the generations from the cluster record, and returns a test for the origins whose keys were replaced, if there
+    /// are any. The host must call this at its start and for each new record.
+    pub fn follow_record(&self) -> Option<impl Fn(NamespaceId) -> bool> {
+        let current = self.node.record(|it| it.map(|it| it.replacements.current.clone()))?;
         if *self.generations.borrow().0.clone().unwrap_or_default() == current {
-            return false;
+            return None;
         }
-        self.generations.replace(Table(Some(Rc::new(current))));
+        let before = self.generations.replace(Table(Some(Rc::new(current))));
         self.waits.wake_all();
-        true
+        Some(move |origin| before.of(origin) != self.generations.borrow().of(origin))
     }
 
     /// The id that has taken the place of an id of the table `before`.

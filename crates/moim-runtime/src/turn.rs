@@ -339,6 +339,7 @@ impl TurnTask {
                 Effect::List { id, family, from, to, limit } => {
                     self.disk.list(id, family, from, to, limit);
                 }
+                Effect::Pin(work) => self.disk.pin(*work),
                 Effect::Send(peer, message) => self.links.send(peer, message),
                 Effect::Disconnect(peer, why) => self.links.disconnect(peer, &why),
                 Effect::Introduced(record) => self.links.adopt(&record),

@@ -99,6 +99,8 @@ impl std::fmt::Debug for Server {
 
 /// Prepares this process for a server, and opens the server's ports and data. Logs to stderr.
 pub fn start(mut config: Config) -> Result<Server, ServerError> {
+    // The data stays private even in a directory that others can enter.
+    rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     start_log();
     if !config.node.log_level.is_empty() {
         log::set_level(&config.node.log_level);

@@ -49,6 +49,7 @@ pub mod overload;
 pub mod owners;
 pub mod pages;
 pub mod peers;
+pub mod pins;
 pub mod placement;
 pub mod rate_limiter;
 pub mod read_latches;

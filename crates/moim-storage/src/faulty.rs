@@ -117,8 +117,12 @@ impl<E: Engine> Engine for FaultyEngine<E> {
         self.inner.due(rule, range, now_ms, limit)
     }
 
-    fn snapshot(&self) -> Box<dyn Snapshot + '_> {
+    fn snapshot(&self) -> Box<dyn Snapshot> {
         self.inner.snapshot()
+    }
+
+    fn pin(&self) -> Box<dyn Snapshot> {
+        self.inner.pin()
     }
 
     fn drop_range(&self, family: Family, range: Range<&[u8]>) -> Result<(), StorageError> {

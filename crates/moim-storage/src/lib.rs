@@ -292,8 +292,8 @@ pub struct EngineStats {
 /// Receives the keys and values of [`Snapshot::visit`], and decides whether the visit continues.
 pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
-/// A view of an engine at one moment. Keep it short-lived: it pins old versions.
-pub trait Snapshot {
+/// A view of an engine at one moment. It keeps old versions in memory and on disk.
+pub trait Snapshot: Send + Sync {
     /// One page of `range` of `family`.
     fn scan(
         &self,
@@ -399,10 +399,15 @@ pub trait Engine: Send + Sync {
     fn sync(&self) -> Result<(), StorageError>;
 
     /// A view that later batches do not change.
-    fn snapshot(&self) -> Box<dyn Snapshot + '_>;
+    fn snapshot(&self) -> Box<dyn Snapshot>;
+
+    /// A snapshot that may live long. It does not slow later writes, and [`Self::memory_bytes`] includes its memory.
+    fn pin(&self) -> Box<dyn Snapshot> {
+        self.snapshot()
+    }
 
     /// Removes a range durably and frees its space soon. For much data this is cheaper than [`Write::DeleteRange`]. The
-    /// range must not be written meanwhile, and snapshots may lose it too.
+    /// range must not be written meanwhile.
     fn drop_range(&self, family: Family, range: Range<&[u8]>) -> Result<(), StorageError>;
 
     /// Copies the current state to `directory`, which must not exist yet. Uses hard links if possible.

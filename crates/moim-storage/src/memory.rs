@@ -83,7 +83,7 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
-    fn snapshot(&self) -> Box<dyn Snapshot + '_> {
+    fn snapshot(&self) -> Box<dyn Snapshot> {
         Box::new(MemorySnapshot { tables: self.contents.read().tables.clone() })
     }
 

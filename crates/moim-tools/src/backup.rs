@@ -34,7 +34,7 @@ pub struct Backup {
 enum Verb {
     /// Back up a running cluster.
     ///
-    /// The backup has every write that was acknowledged before the command began. If the command is
+    /// The backup shows the whole cluster at one moment. If the command is
     /// interrupted, run it again. It keeps the files whose keys have not changed.
     Create(Create),
     /// List the backups in a place.
@@ -118,14 +118,10 @@ struct Create {
     /// Leave out the keys of all namespaces that evict, including 0 to 15.
     #[arg(long, conflicts_with = "include_caches")]
     exclude_caches: bool,
-    /// Keep the files of a run that was interrupted in the last 12 hours, even if their keys have
-    /// changed since. The backup may then lack the writes since that run began.
+    /// Read the keys one after the other, not at one moment, and keep the files of a run that was
+    /// interrupted in the last 12 hours. The backup may then have a part of a transaction.
     #[arg(long)]
     allow_stale: bool,
-    /// Exit with 1 instead of warning if a consistent namespace is not saved as a snapshot. The backup
-    /// is kept, but may have a part of a transaction.
-    #[arg(long)]
-    require_snapshot: bool,
     /// Read all files back, and finish the backup only if they are undamaged.
     #[arg(long)]
     verify: bool,
@@ -300,7 +296,6 @@ impl Create {
             keys_only: self.keys_only,
             allow_incomplete: self.allow_incomplete,
             allow_stale: self.allow_stale,
-            require_snapshot: self.require_snapshot,
             verify: self.verify,
             recipients: Recipients::parse(&self.encrypt_to)?,
             ..CreateOptions::default()
@@ -308,7 +303,10 @@ impl Create {
         let cluster = transfer::connect(&self.connection, job)?;
         let has_fallback = self.save_incomplete && !self.allow_incomplete;
         let created = match backup::create(&cluster, &place, &options, job) {
-            Err(error) if has_fallback && error.kind() == ErrorKind::Unavailable => {
+            Err(error)
+                if has_fallback
+                    && matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Gone) =>
+            {
                 job.progress.note(&format!("warning: {error}"));
                 job.progress.note("continuing, even if the backup will be incomplete");
                 let options = CreateOptions { allow_incomplete: true, ..options };
@@ -548,12 +546,10 @@ fn warn_of_partial_caches(backup: &Summary) {
 }
 
 fn warn_of_gaps(backup: &Summary) {
-    for name in &backup.without_snapshot {
-        print::note(&format!(
-            "warning: the copy of the consistent namespace {} is not a snapshot, so it may have a part \
-             of a transaction; snapshots fail under very heavy writes",
-            print::visible(name.as_bytes())
-        ));
+    if !backup.without_snapshot.is_empty() {
+        print::note(
+            "warning: the backup is not a snapshot, so it may have a part of a transaction",
+        );
     }
     warn_of_partial_caches(backup);
     if !backup.complete {

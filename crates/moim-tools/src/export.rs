@@ -19,7 +19,6 @@ use crate::transfer::{self, Bandwidth, Login};
 
 /// The arguments of `moim export`.
 #[derive(Debug, Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct Arguments {
     #[arg(
         long,
@@ -34,12 +33,9 @@ pub struct Arguments {
     /// Export only the keys that start with this text.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     prefix: Option<OsString>,
-    /// The namespace: 0 to 15, or a name. By default, a file gets namespace 0, and a server gets all namespaces.
+    /// The namespace: 0 to 15, or a name. The default is all namespaces.
     #[arg(short, long, value_name = "NAMESPACE", env = "MOIM_NAMESPACE")]
     namespace: Option<String>,
-    /// Export every namespace, instead of the one that -n names.
-    #[arg(long)]
-    all_namespaces: bool,
     /// The version of an RDB file: 9 for Redis 5 and 6, 10 for 7.0, 11 for 7.2, 12 for 7.4, or 80 for Valkey 9. The
     /// default is the lowest version that holds the keys.
     #[arg(long, value_name = "VERSION", value_parser = rdb_version)]
@@ -53,7 +49,7 @@ pub struct Arguments {
     /// Continue even if so many nodes are down that acknowledged writes may be missing.
     #[arg(long)]
     allow_incomplete: bool,
-    /// Keep the rows of an export that was interrupted in the last hour, even if keys have changed since. With
+    /// Read the keys one after the other, not at one moment, and keep the rows of an export that was interrupted in the last hour. With
     /// --follow, exit with 0 even if clients still write during the cut-over.
     #[arg(long)]
     allow_stale: bool,
@@ -136,7 +132,7 @@ impl Arguments {
                 allows_incomplete: self.allow_incomplete,
                 allows_stale: self.allow_stale,
             };
-            let report = export(&cluster, job, &request, to.clone(), consent)?;
+            let report = export(&cluster, job, &request, to.as_deref(), consent)?;
             job.progress.finish();
             self.show(&report, to.as_ref().map(|path| path.display().to_string()))
         })
@@ -180,9 +176,9 @@ impl Arguments {
         let Some(number) = database else {
             return Ok(self.request(Format::Rdb, self.namespace.clone()));
         };
-        if self.all_namespaces || !self.database.is_empty() {
+        if !self.database.is_empty() {
             return Err(Trouble::usage(
-                "/DB in --to takes one namespace; omit it, or omit --all-namespaces and --database",
+                "/DB in --to takes one namespace; omit it, or omit --database",
             ));
         }
         let name = self.namespace.clone().unwrap_or_else(|| number.to_string());
@@ -219,13 +215,13 @@ impl Arguments {
         if !self.database.is_empty() && format != Format::Rdb {
             return Err(Trouble::usage("--database applies only to an RDB file or a server"));
         }
-        Ok(self.request(format, Some(self.namespace.clone().unwrap_or_else(|| "0".to_owned()))))
+        Ok(self.request(format, self.namespace.clone()))
     }
 
     fn request(&self, format: Format, namespace: Option<String>) -> Request {
         Request {
             format,
-            namespace: if self.all_namespaces { None } else { namespace },
+            namespace,
             prefix: self.prefix.clone().unwrap_or_default().into_vec(),
             rdb_version: self.rdb_version,
             databases: self.database.iter().cloned().collect(),

@@ -120,7 +120,7 @@ impl From<Error> for Trouble {
         let ending = match error.kind() {
             ErrorKind::Failed | ErrorKind::Interrupted => Ending::Failed,
             ErrorKind::Usage => Ending::Usage,
-            ErrorKind::Unavailable => Ending::Unavailable,
+            ErrorKind::Unavailable | ErrorKind::Gone => Ending::Unavailable,
         };
         Self::new(ending, error.to_string())
     }

@@ -14,6 +14,8 @@ pub enum ErrorKind {
     Usage,
     /// A server did not answer, or too few nodes are up. The exit code is 5.
     Unavailable,
+    /// A server has lost the state that the command was reading. The exit code is 5.
+    Gone,
     /// A signal stopped the command. The exit code is 1.
     Interrupted,
 }

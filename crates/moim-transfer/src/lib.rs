@@ -5,26 +5,21 @@
 //! their HTTP requests.
 
 pub mod backup;
+mod clock;
 mod cluster;
 mod durable;
 mod error;
 pub mod export;
 pub mod import;
 mod job;
+mod moment;
 mod pieces;
 pub mod rows;
 pub mod value;
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
+use self::clock::now_ms;
 pub use moim_api::words as text;
 
 pub use self::cluster::Cluster;
 pub use self::error::{Error, ErrorKind, Result};
 pub use self::job::{Interrupt, Job, Progress};
-
-/// This machine's time in Unix milliseconds.
-fn now_ms() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
-}

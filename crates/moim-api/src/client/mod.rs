@@ -23,7 +23,7 @@ pub use ureq::http::{HeaderMap, Method};
 use ureq::unversioned::resolver::DefaultResolver;
 use ureq::unversioned::transport::{Connector as _, TcpConnector};
 
-pub use self::objects::{GroupDelta, Page, PageRequest, RequestError};
+pub use self::objects::{Page, PageRequest, RequestError};
 pub use self::parallel::parallel;
 pub use self::retry::is_beyond_copies;
 use crate::percent;
@@ -153,6 +153,12 @@ impl Client {
     /// The node's address.
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Whether this client's password may go to a member's advertised addresses. Without TLS, a stranger may have taken the
+    /// addresses of a member that is down.
+    pub fn may_log_in_at(&self, member: &crate::document::Node) -> bool {
+        self.tls().is_some() || self.password().is_none() || member.own || member.state == "up"
     }
 
     /// The password that is sent with each request.

@@ -7,20 +7,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Call, Client, Error, Method, Reply, is_beyond_copies, path};
 use crate::document::{
-    DeltaRequest, DeltaState, Deltas, Fingerprint, GroupPosition, LastBackup, Namespace,
-    Namespaces, Problem, RecordsWritten, Restore, SavedUser, SavedUsers, Source, Status,
+    Cut, Fingerprint, LastBackup, Namespace, Namespaces, Problem, RecordsWritten, Restore,
+    SavedUser, SavedUsers, Source, Status,
 };
 use crate::percent;
-use crate::record::{
-    Bytes, COMPLETE_FOR_HEADER, Cursor, INCOMPLETE_HEADER, KeyRecord, NEXT_HEADER,
-};
+use crate::record::{COMPLETE_FOR_HEADER, Cursor, INCOMPLETE_HEADER, KeyRecord, NEXT_HEADER};
 
 /// Why a request failed.
 #[derive(Debug)]
@@ -81,6 +77,8 @@ pub struct PageRequest<'a> {
     pub allow_incomplete: bool,
     /// Whether the page may have only the first part of a very large collection. [`Client::read_part`] returns the others.
     pub accepts_parts: bool,
+    /// The id of the cut to read, or `None` for the current data.
+    pub cut: Option<&'a str>,
 }
 
 /// A page of records. For each key, it has the last write that was acknowledged before the request, or a later one.
@@ -94,19 +92,6 @@ pub struct Page {
     pub complete_for_w: u8,
     /// Whether too few nodes answered for the requested level. That needs [`PageRequest::allow_incomplete`].
     pub is_incomplete: bool,
-}
-
-/// The keys of one consistent group that have changed since a position in its log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupDelta {
-    /// Whether the records are all changes, at one position.
-    pub state: DeltaState,
-    /// The position for the next request, or `None` if there is no use in asking again.
-    pub position: Option<String>,
-    /// The current values of the keys. A record without a value stands for a deleted key.
-    pub records: Vec<KeyRecord>,
-    /// The changed keys that are too large for the records, each with the start of its page.
-    pub skipped: Vec<(Bytes, Cursor)>,
 }
 
 impl Client {
@@ -125,6 +110,7 @@ impl Client {
                 ("to", to.as_deref()),
                 ("bytes", bytes.as_deref()),
                 ("w", request.w),
+                ("cut", request.cut),
                 ("allow_incomplete", request.allow_incomplete.then_some("true")),
             ],
         );
@@ -164,51 +150,32 @@ impl Client {
         record.filter(is_wanted).ok_or_else(|| malformed("it is not the requested part"))
     }
 
-    /// Summarises a range of partitions, or all of them. `w` is as in [`PageRequest`].
-    ///
-    /// If a range has the same fingerprint before and after it was read, its records stay current for as long as it
-    /// keeps that fingerprint.
+    /// Summarises a range of partitions, or all of them. The records that a cut has in a range stay current for as long as
+    /// the range keeps the fingerprint that it has in that cut.
     pub fn fingerprint(
         &self,
         namespace: &str,
         partitions: Option<Range<u16>>,
-        w: Option<&str>,
+        cut: Option<&str>,
     ) -> Result<Fingerprint, RequestError> {
         let (from, to) = partitions.map(|it| (it.start.to_string(), it.end.to_string())).unzip();
-        let parameters = [("from", from.as_deref()), ("to", to.as_deref()), ("w", w)];
+        let parameters = [("from", from.as_deref()), ("to", to.as_deref()), ("cut", cut)];
         self.get(path(&[b"fingerprints", namespace.as_bytes()], &parameters))
     }
 
-    /// Reads the changes of the first few of these groups. Returns `None` if the cluster does not support that yet.
-    pub fn read_deltas(
-        &self,
-        namespace: &str,
-        groups: &[GroupPosition],
-        is_final: bool,
-    ) -> Result<Option<Vec<GroupDelta>>, RequestError> {
-        let body = serde_json::to_vec(&DeltaRequest { groups: groups.to_vec(), is_final })
-            .map_err(malformed)?;
-        let is_unsupported =
-            |kind: &str| kind.ends_with(":no-such-path") || kind.ends_with(":not-served");
-        let reply =
-            match self.send(Method::POST, path(&[b"deltas", namespace.as_bytes()], &[]), body) {
-                Err(RequestError::Rejected(problem)) if is_unsupported(&problem.kind) => {
-                    return Ok(None);
-                }
-                other => other?,
-            };
-        let decoded = document::<Deltas>(&reply)?.groups.into_iter().map(|delta| {
-            let records =
-                KeyRecord::decode_all(STANDARD.decode(delta.records).map_err(malformed)?.into());
-            let records = records.collect::<Result<_, _>>().map_err(malformed)?;
-            let skipped = delta.skipped.into_iter().map(|it| {
-                let from = it.from.parse().map_err(|_invalid| malformed("a cursor is invalid"))?;
-                Ok((STANDARD.decode(it.key).map_err(malformed)?.into(), from))
-            });
-            let skipped = skipped.collect::<Result<_, RequestError>>()?;
-            Ok(GroupDelta { state: delta.state, position: delta.position, records, skipped })
-        });
-        decoded.collect::<Result<_, _>>().map(Some)
+    /// Takes a cut of one namespace, or of all. It ends after 30 seconds unless it is renewed.
+    pub fn take_cut(&self, namespace: Option<&str>) -> Result<Cut, RequestError> {
+        document(&self.send(
+            Method::POST,
+            path(&[b"cuts"], &[("namespace", namespace)]),
+            Vec::new(),
+        )?)
+    }
+
+    /// Renews a cut, or ends it.
+    pub fn keep_cut(&self, id: &str, keeps: bool) -> Result<(), RequestError> {
+        let method = if keeps { Method::PUT } else { Method::DELETE };
+        self.send(method, path(&[b"cuts", id.as_bytes()], &[]), Vec::new()).map(drop)
     }
 
     /// Replaces or deletes the keys of these records. If a key occurs twice, its last record wins. After an error, any
@@ -294,6 +261,7 @@ impl Client {
         self.or_source(self.get(path(&[b"status"], &[])), |source| Status {
             cluster: Some(source.cluster),
             partitions: Some(source.partitions),
+            time_ms: source.time_ms,
             ready: true,
             ..Status::default()
         })

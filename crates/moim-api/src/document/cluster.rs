@@ -199,6 +199,8 @@ pub struct Status {
     pub node: String,
     /// The cluster's id, once it is founded.
     pub cluster: Option<String>,
+    /// The cluster's time, in Unix milliseconds. It stays right if the clock of one machine is wrong.
+    pub time_ms: Option<u64>,
     /// This server's setting `cluster.name`.
     pub cluster_name: Option<String>,
     /// Whether all nodes of this server can serve. `/readyz` gives the same answer.

@@ -37,9 +37,9 @@ pub use self::history::{Event, History, Point, SlowCommand, SlowLog};
 pub use self::hot::{Hot, HotKey, HotNode, HotPartition};
 pub use self::objects::{
     BatchProgress, Fingerprint, LastBackup, RecordsWritten, RejectedRecord, RejectionReason,
-    Restore, SavedUser, SavedUsers, SkippedKey,
+    Restore, SavedUser, SavedUsers,
 };
-pub use self::objects::{Delta, DeltaRequest, DeltaState, Deltas, GroupPosition, Source};
+pub use self::objects::{Cut, Source};
 pub use self::overview::{Member, MemberReport, Overview, Totals, Usage};
 pub use self::problem::{Missing, Problem};
 pub use self::recovery::{NamespaceRisk, Recovery, RecoveryMember};

@@ -21,13 +21,13 @@ pub struct Fingerprint {
     pub partitions: u16,
     /// The summary reflects every write that at least this many nodes acknowledged.
     pub complete_for_w: u8,
-    /// In a consistent namespace, the ranges of partitions that may have keys, in ascending order. Each has its first
-    /// partition and the partition after it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub occupied: Option<Vec<[u16; 2]>>,
-    /// A token that changes with each `SWAPDB` of the namespace.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_swap: Option<String>,
+}
+
+impl Fingerprint {
+    /// Whether all owners agree that the range is empty, and no node has a hint for it.
+    pub fn is_empty(&self) -> bool {
+        self.values == 0 && self.fingerprint.is_some()
+    }
 }
 
 /// The result of writing a batch of records.
@@ -140,6 +140,8 @@ impl Restore {
 pub struct Source {
     /// The cluster's id.
     pub cluster: String,
+    /// The cluster's time, in Unix milliseconds.
+    pub time_ms: Option<u64>,
     /// The number of partitions.
     pub partitions: u16,
     /// The policies of all namespaces.
@@ -150,72 +152,14 @@ pub struct Source {
     pub events: BTreeMap<String, String>,
 }
 
-/// The consistent groups whose changes a backup asks for.
+/// A view of the cluster at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct DeltaRequest {
-    /// The groups. The response may cover only the first of them.
-    pub groups: Vec<GroupPosition>,
-    /// Whether the client has read all pages. Only then does a delta have the first parts of very large keys.
-    #[serde(default)]
-    pub is_final: bool,
-}
-
-/// A position in the log of one group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct GroupPosition {
-    /// The group's partition.
-    pub partition: u16,
-    /// A position from an earlier response. With null, the response has only the current position.
-    pub after: Option<String>,
-}
-
-/// The changes of consistent groups.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct Deltas {
-    /// The changes of the first groups of the request, in its order.
-    pub groups: Vec<Delta>,
-}
-
-/// The keys of one group that have changed since a position in its log.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct Delta {
-    /// Whether the records are all changes, at one position.
-    pub state: DeltaState,
-    /// The position for the next request. It is null if the position is gone, or if the group can have no keys.
-    pub position: Option<String>,
-    /// The current values of the keys, as records in base64. A record without a value stands for a deleted key.
-    pub records: String,
-    /// The changed keys that are too large for the records.
-    pub skipped: Vec<SkippedKey>,
-}
-
-/// A changed key that the client must read from a page before its last delta.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-pub struct SkippedKey {
-    /// The key, in base64.
-    pub key: String,
-    /// The cursor of a page that starts with the key.
-    pub from: String,
-}
-
-/// How a delta relates to the log of its group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
-pub enum DeltaState {
-    /// The records are all changed keys, as they were at the returned position. That was the end of the log.
-    Current,
-    /// The log has further changes.
-    Behind,
-    /// The returned position was the end of the log, but some changed keys were skipped.
-    TooLarge,
-    /// The log no longer reaches back to the requested position.
-    Gone,
+pub struct Cut {
+    /// The value for the parameter `cut` of pages and fingerprints.
+    pub id: String,
+    /// The moment, in Unix milliseconds.
+    pub time_ms: u64,
 }
 
 /// The last successful backup.

@@ -21,14 +21,13 @@ macro_rules! definitions {
 fn generate() -> Map<String, Value> {
     let mut settings = SchemaSettings::draft2020_12().with_transform(RecursiveTransform(clean_up));
     settings.definitions_path = "/components/schemas".into();
-    let mut schemas =
-        definitions!(settings.clone().for_deserialize(), [Batch, DeltaRequest, UserRules, Weight]);
+    let mut schemas = definitions!(settings.clone().for_deserialize(), [Batch, UserRules, Weight]);
     schemas.extend(definitions!(
         settings.for_serialize(),
         [
             BatchResults,
             Cancellation,
-            Deltas,
+            Cut,
             Fingerprint,
             History,
             Hot,

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use moim_core::codec::{DecodeError, Put as _, Reader};
 
 pub use self::elements::{Elements, Parts};
-pub use self::stored::{PartReader, SavedPart, encode_part};
+pub use self::stored::{FULL_PART, PartReader, SavedPart, encode_part};
 pub use crate::keys::Unfinished;
 use crate::work::Work;
 use crate::{Arguments, Contents, Expiry, Keys, Kind, OwnedArguments, Reply};

@@ -7,6 +7,9 @@ use moim_core::object::{Bitmap, Size};
 use super::{Destination, Edit, Element, Operation, Part, Step, Unfinished, apply_edit};
 use crate::{Content, Contents, Kind, OwnedArguments, Stream};
 
+/// The size at which a part is full. A restore may change two pages of indexes for each element.
+pub const FULL_PART: Size = Size { elements: 2_048, bytes: 1 << 20 };
+
 /// Encodes the elements from rank `from` on, until they have the number or the bytes of `full`. Also returns the rank of the
 /// next part, if there is one. Backups contain this encoding.
 pub fn encode_part(contents: &Contents, from: usize, full: Size) -> (Bytes, Option<usize>) {

@@ -39,7 +39,7 @@ fn every_kind_of_namespace_is_saved_while_a_server_is_down() -> Result<()> {
     }
     cluster.kill(&[3])?;
     cluster.await_connected(&[1, 2], 2)?;
-    let backup = back_up(&cluster, &["--require-snapshot"])?;
+    let backup = back_up(&cluster, &[])?;
     ensure!(backup["keys"] == 5 && backup["complete"] == true, "{backup}");
     // A backup skips a range that has a fingerprint and no values.
     let empty = cluster.json(1, "/v1/fingerprints/empty")?;
@@ -138,20 +138,23 @@ fn a_backup_with_a_key_in_parts_needs_release_4() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn the_list_shows_the_real_start_of_a_backup_after_one_with_a_fast_clock() -> Result<()> {
+fn a_wrong_clock_on_the_operators_machine_changes_nothing() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let library = needs::preloaded_library(&cluster, "shifted_clock")?;
+    let ahead = |line: &str| {
+        let shift = format!("env LD_PRELOAD={} CLOCK_SHIFT_S={}", library.display(), 400 * 86_400);
+        cluster.shell(1, &format!("{shift} moim {line}"))?.successful()
+    };
     run(&cluster, "0", "SET key value EX 86400")?;
-    let create = format!(
-        "env LD_PRELOAD={} CLOCK_SHIFT_S={} moim backup create --to saved",
-        library.display(),
-        400 * 86_400
-    );
-    cluster.shell(1, &create)?.successful()?;
-    let backup = back_up(&cluster, &[])?;
-    ensure!(backup["keys"] == 1, "{backup}");
-    let id = backup["id"].as_str().unwrap_or_default();
-    let list = cluster.moim(&["backup", "list", "--from", "saved"])?.successful()?.output();
-    ensure!(list.contains(&format!("backup {id} began at")), "{list}");
+    let first = ahead("backup create --to saved --json")?.json()?;
+    let second = back_up(&cluster, &[])?;
+    ensure!(first["started_ms"].as_u64() < second["started_ms"].as_u64(), "{first} {second}");
+    ahead("export --to saved.rdb")?;
+    for line in ["backup restore --from saved --missing", "import --from saved.rdb"] {
+        run(&cluster, "0", "DEL key")?;
+        ahead(line)?;
+        let ttl = run(&cluster, "0", "TTL key")?;
+        ensure!(matches!(ttl, Reply::Integer(80_000..=86_400)), "{line}: {ttl}");
+    }
     Ok(())
 }

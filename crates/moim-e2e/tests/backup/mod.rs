@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `journey` | a backup under writes and with a node down, its damage, and its restore |
 //! | `contents` | every kind of namespace with a server down, caches, and settings |
-//! | `snapshot` | a consistent namespace under transactions |
+//! | `snapshot` | backups and exports under transactions |
 //! | `operator` | read-only users, encryption, single keys, and unfinished restores |
 //! | `random` | random sequences of backups, imports and exports under faults |
 //! | `dataset` | keys of all types |

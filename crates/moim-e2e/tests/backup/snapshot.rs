@@ -1,4 +1,4 @@
-//! A backup of a consistent namespace while clients run transactions.
+//! Backups and exports show one moment while clients move money and jobs.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
@@ -8,20 +8,18 @@ use moim_e2e::{
     Cluster, Connection, Reply, Server, TIMEOUT, eventually, wait_until, wait_until_within,
 };
 
-const ACCOUNTS: u64 = 3_000;
-const JOBS: u64 = 2_000;
+const ACCOUNTS: u64 = 2_000;
+const JOBS: u64 = 1_000;
 
-/// Moves money between two accounts and a job between two large lists, and replaces a small hash.
+/// Moves money between two accounts and a job between two large lists, and renames a key.
 const TRANSFER: &str = "
     redis.call('decrby', KEYS[1], 7) redis.call('incrby', KEYS[2], 7)
     redis.call('rpoplpush', KEYS[3], KEYS[4])
-    local number = redis.call('incr', KEYS[5])
-    redis.call('del', KEYS[6]) redis.call('hset', KEYS[7], 'number', number)";
+    if redis.call('exists', KEYS[5]) == 1 then redis.call('rename', KEYS[5], KEYS[6])
+    else redis.call('rename', KEYS[6], KEYS[5]) end";
 
-const AUDIT: &str = "
-    local money = 0
-    for at = 4, #KEYS do money = money + redis.call('get', KEYS[at]) end
-    return {money, redis.call('llen', KEYS[1]) + redis.call('llen', KEYS[2]), redis.call('incrby', KEYS[3], 0)}";
+/// The namespaces with accounts. The second is consistent.
+const BANKS: [&str; 2] = ["0", "2"];
 
 fn select(cluster: &Cluster, server: u16, namespace: &str) -> Result<Connection> {
     eventually("the namespace exists", || {
@@ -31,86 +29,131 @@ fn select(cluster: &Cluster, server: u16, namespace: &str) -> Result<Connection>
     })
 }
 
-fn call(connection: &mut Connection, words: impl IntoIterator<Item = String>) -> Result<Reply> {
-    let words: Vec<_> = words.into_iter().collect();
-    connection.expect(&words.iter().map(String::as_str).collect::<Vec<_>>())
+fn call(connection: &mut Connection, line: &str) -> Result<Reply> {
+    connection.expect(&line.split(' ').collect::<Vec<_>>())
 }
 
-fn words(text: &str) -> impl Iterator<Item = String> {
-    text.split(' ').map(str::to_owned)
+fn number(reply: &Reply) -> Result<i64> {
+    match reply {
+        Reply::Integer(number) => Ok(*number),
+        other => Ok(other.text().with_context(|| format!("{other} is no number"))?.parse()?),
+    }
 }
 
-fn account(number: u64) -> String {
-    format!("{{bank}}account:{}", number % ACCOUNTS)
+fn all_accounts(separator: &str) -> String {
+    (0..ACCOUNTS).map(|it| format!("account:{it}{separator}")).collect::<Vec<_>>().join(" ")
 }
 
-fn transfer(connection: &mut Connection, number: u64) -> Result<Reply> {
-    let lists = if number.is_multiple_of(2) { "{bank}a {bank}b" } else { "{bank}b {bank}a" };
-    let (from, to, last) = (account(number * 7_919), account(number * 31 + 1), number - 1);
-    let keys =
-        format!("7 {from} {to} {lists} {{bank}}count {{bank}}last:{last} {{bank}}last:{number}");
-    call(connection, ["EVAL", TRANSFER].map(str::to_owned).into_iter().chain(words(&keys)))
-}
-
-/// Checks the totals, and that only the hash of the last transfer exists.
-fn audit(connection: &mut Connection) -> Result<()> {
-    let keys = format!("{} {{bank}}a {{bank}}b {{bank}}count", ACCOUNTS + 3);
-    let head = ["EVAL", AUDIT].map(str::to_owned).into_iter().chain(words(&keys));
-    let reply = call(connection, head.chain((0..ACCOUNTS).map(account)))?;
-    let Reply::Array(totals) = &reply else { bail!("{reply}") };
-    let [money, jobs, Reply::Integer(count)] = &totals[..] else { bail!("{reply}") };
-    let expected = [100 * ACCOUNTS, 2 * JOBS].map(|it| Reply::Integer(it.cast_signed()));
-    ensure!([money, jobs] == [&expected[0], &expected[1]], "the totals are {reply}");
-    let number = connection.expect(&["HGET", &format!("{{bank}}last:{count}"), "number"])?;
-    ensure!(number.text() == Some(count.to_string()), "transfer {count} has the hash {number}");
-    Ok(())
-}
-
-#[test]
-#[ignore = "long"]
-fn a_backup_of_a_consistent_group_has_no_part_of_a_transaction() -> Result<()> {
-    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
-    for (name, slots) in [("one", "slots=one"), ("tagged", "slots=by-key")] {
-        cluster.moim(&["namespace", "create", name, "mode=consistent", slots])?.successful()?;
-        let mut connection = select(&cluster, 2, name)?;
-        let balances = (0..ACCOUNTS).flat_map(|number| [account(number), "100".to_owned()]);
-        call(&mut connection, words("MSET").chain(balances))?;
-        for list in ["RPUSH {bank}a", "RPUSH {bank}b"] {
-            call(&mut connection, words(list).chain((0..JOBS).map(|job| format!("{job:0100}"))))?;
-        }
-
-        let (transfers, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
-        let backup = thread::scope(|scope| {
-            let client = scope.spawn(|| {
-                while !is_over.load(SeqCst) {
-                    transfer(&mut connection, transfers.load(SeqCst) + 1)?;
-                    transfers.fetch_add(1, SeqCst);
-                }
-                anyhow::Ok(())
-            });
-            let create = ["backup", "create", "--to", name, "-n", name, "--verify", "--json"];
-            let backup = wait_until("the client writes", || Ok(transfers.load(SeqCst) > 0))
-                .and_then(|()| cluster.moim_at(3, &create)?.successful()?.json());
-            is_over.store(true, SeqCst);
-            client.join().expect("the client does not panic").and(backup)
-        })?;
-        let is_snapshot = backup["without_snapshot"].as_array().context("no list")?.is_empty();
-        ensure!(is_snapshot && backup["keys"] == ACCOUNTS + 4, "{backup}");
-
-        let keys = cluster.moim(&["backup", "keys", "--from", name])?.successful()?.stdout;
-        ensure!(keys.lines().count() as u64 == ACCOUNTS + 4);
-        let copy = format!("{name}-copy");
-        cluster
-            .moim(&["backup", "restore", "--from", name, "-n", name, "--into", &copy])?
-            .successful()?;
-        audit(&mut select(&cluster, 1, &copy)?)?;
+fn fill(cluster: &Cluster) -> Result<()> {
+    let jobs = (0..JOBS).map(|job| format!("{job:0100}")).collect::<Vec<_>>().join(" ");
+    for bank in BANKS {
+        let mut connection = select(cluster, 1, bank)?;
+        call(&mut connection, &format!("MSET left token {}", all_accounts(" 100")))?;
+        call(&mut connection, &format!("RPUSH a {jobs}"))?;
+        call(&mut connection, &format!("RPUSH b {jobs}"))?;
     }
     Ok(())
 }
 
+/// Makes a transfer in each bank. Then it writes a cause in one namespace, and its effect in another.
+fn round(connections: &mut [Connection; 2], number: u64) -> Result<()> {
+    let (from, to) = (number * 7_919 % ACCOUNTS, (number * 31 + 1) % ACCOUNTS);
+    let lists = if number.is_multiple_of(2) { "a b" } else { "b a" };
+    let keys = format!("6 account:{from} account:{to} {lists} left right");
+    for connection in &mut *connections {
+        connection
+            .expect(&["EVAL", TRANSFER].into_iter().chain(keys.split(' ')).collect::<Vec<_>>())?;
+    }
+    call(&mut connections[0], &format!("SET cause {number}"))?;
+    call(&mut connections[1], &format!("SET effect {number}")).map(drop)
+}
+
+/// Checks the totals in a cluster that has got a backup or an export, and empties it.
+fn audit(target: &Cluster) -> Result<()> {
+    let mut order = Vec::new();
+    for (bank, key) in BANKS.into_iter().zip(["cause", "effect"]) {
+        let mut connection = select(target, 1, bank)?;
+        let balances = call(&mut connection, &format!("MGET {}", all_accounts("")))?;
+        let Reply::Array(balances) = balances else { bail!("{balances}") };
+        let money = balances.iter().map(number).sum::<Result<i64>>()?;
+        let mut ask = |line: &str| number(&call(&mut connection, line)?);
+        let totals = [money, ask("LLEN a")? + ask("LLEN b")?, ask("EXISTS left right")?];
+        ensure!(
+            totals == [100 * ACCOUNTS, 2 * JOBS, 1].map(u64::cast_signed),
+            "{bank}: {totals:?}"
+        );
+        order.push(ask(&format!("GET {key}"))?);
+    }
+    ensure!((0..=1).contains(&(order[0] - order[1])), "cause and effect are {order:?}");
+    target.call(1, &["FLUSHALL"]).map(drop)
+}
+
+/// Runs a backup and an export under writes. `halfway` runs while the backup reads.
+fn check(
+    servers: u16,
+    configure: impl Fn(&mut Server),
+    halfway: impl Fn(&Cluster) -> Result<()>,
+) -> Result<()> {
+    let cluster = Cluster::start_with(servers, |server| {
+        server.long_timeouts();
+        server.flag("--namespace", "2:mode=consistent");
+        configure(server);
+    })?;
+    fill(&cluster)?;
+    let (rounds, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    thread::scope(|scope| {
+        let client = scope.spawn(|| {
+            let mut connections = [select(&cluster, 1, BANKS[0])?, select(&cluster, 1, BANKS[1])?];
+            while !is_over.load(SeqCst) {
+                round(&mut connections, rounds.load(SeqCst))?;
+                rounds.fetch_add(1, SeqCst);
+            }
+            anyhow::Ok(())
+        });
+        let copy = || {
+            wait_until("the client writes", || Ok(rounds.load(SeqCst) > 0))?;
+            let backup = cluster.spawn_moim(
+                1,
+                &["backup", "create", "--to", "saved", "--bytes-per-second=200KB"],
+            )?;
+            wait_until("the backup runs", || Ok(cluster.root().join("saved/runs").exists()))?;
+            halfway(&cluster)?;
+            backup.wait(10 * TIMEOUT)?.successful()?;
+            cluster.moim(&["export", "--to", "saved.rdb"])?.successful().map(drop)
+        };
+        let copied = copy();
+        is_over.store(true, SeqCst);
+        client.join().expect("the client does not panic").and(copied)
+    })?;
+    let target = Cluster::start_with(1, Server::long_timeouts)?;
+    let path = |name: &str| cluster.root().join(name).display().to_string();
+    target.moim(&["backup", "restore", "--from", &path("saved")])?.successful()?;
+    audit(&target)?;
+    target.moim(&["import", "--from", &path("saved.rdb")])?.successful()?;
+    audit(&target)
+}
+
 #[test]
 #[ignore = "long"]
-fn a_busy_list_that_is_too_large_for_a_snapshot_is_still_backed_up() -> Result<()> {
+fn one_server_with_shards_is_saved_at_one_moment() -> Result<()> {
+    check(1, |server| server.set("node.shards", 2), |_| Ok(()))
+}
+
+#[test]
+#[ignore = "long"]
+fn five_servers_are_saved_at_one_moment_although_one_is_killed_halfway() -> Result<()> {
+    check(5, |_| {}, |cluster| cluster.kill(&[4]))
+}
+
+#[test]
+#[ignore = "long"]
+fn two_data_centres_are_saved_at_one_moment() -> Result<()> {
+    check(6, |server| server.in_two_data_centres(40), |_| Ok(()))
+}
+
+#[test]
+#[ignore = "long"]
+fn a_busy_list_that_is_not_paged_is_backed_up() -> Result<()> {
     const ITEMS: i64 = 90;
     let cluster = Cluster::start_with(3, |server| {
         server.long_timeouts();

@@ -197,10 +197,7 @@ fn survive_faults_and_a_backup(megabytes: usize) -> Result<()> {
 
     let (place, end_min) = (cluster.root().join("backup").display().to_string(), jobs.0.end);
     let create = |server, place| {
-        cluster.spawn_moim(
-            server,
-            &["backup", "create", "--to", place, "-n", NAMESPACE, "--require-snapshot"],
-        )
+        cluster.spawn_moim(server, &["backup", "create", "--to", place, "-n", NAMESPACE])
     };
     client.expect(&["SETBIT", "bits", "4294967295", "1"])?;
     let mut backup = create(third, &place)?;

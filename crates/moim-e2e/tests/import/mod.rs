@@ -109,7 +109,7 @@ fn move_in_and_back(keys: usize) -> Result<()> {
     ensure!(fs::read_dir(cluster.root().join("state"))?.count() == 0, "the import has left files");
 
     step!("the keys go back into a new Redis");
-    let export = ["export", "--all-namespaces", "--to", "redis-11.rdb"];
+    let export = ["export", "--to", "redis-11.rdb"];
     cluster.spawn_moim(1, &export)?.wait(4 * TIMEOUT)?.successful()?;
     let back = Redis::start(&cluster, 11, "")?;
     for database in DATABASES {

@@ -136,15 +136,15 @@ fn a_replica_without_its_master_is_not_imported() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn writes_to_the_source_fail_a_cut_over_and_give_a_plain_copy_a_warning() -> Result<()> {
+fn writes_to_the_source_fail_a_cut_over_and_a_plain_copy() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let source = Redis::start(&cluster, 10, "")?;
     source.run("INCR counter")?;
     while_repeating(&source, "INCR counter", || {
         // The limit makes each pass last longer than the pause between two writes.
-        let copied = import(&cluster, &source.url(), "--bytes-per-second 50")?.successful()?;
+        let copied = import(&cluster, &source.url(), "--bytes-per-second 50")?.exited_with(1)?;
         ensure!(copied.stderr.contains("node.plain_port_mode"), "{}", copied.stderr);
-        ensure!(copied.stderr.contains("changed during the import"), "{}", copied.stderr);
+        ensure!(copied.stderr.contains("--allow-stale"), "{}", copied.stderr);
         let mut accepting = start_import(&cluster, &source.url(), "--follow --allow-stale")?;
         await_following(&mut accepting)?;
         accepting.signal(Signal::INT)?;

@@ -12,7 +12,7 @@ fn an_export_maps_a_named_namespace_to_an_empty_database() -> Result<()> {
     for line in ["namespace create jobs --for queue", "put k zero", "put -n jobs k job"] {
         moim(&cluster, line)?.successful()?;
     }
-    let export = |map: &str| moim(&cluster, &format!("export --all-namespaces --to a.rdb {map}"));
+    let export = |map: &str| moim(&cluster, &format!("export --to a.rdb {map}"));
     for (map, cause) in [
         ("--database jobs=0", "would share database 0"),
         ("--database job=1", "no namespace 'job'"),

@@ -84,6 +84,7 @@ pub(super) fn check_writer(site: &Site, scope: &Scope, request: &Parts) -> Resul
 /// Answers `GET /v1/backup/source`.
 pub(super) fn source(site: &Site, request: &Parts) -> HttpResult {
     Query::parse(request.uri.query(), &[])?;
+    let time_ms = Some(site.context.handle.now().wall_ms);
     site.context.handle.view(|node| {
         node.admission()
             .map_err(|failure| site.refuse(&failure, moim_protocol::api::Intent::Read))?;
@@ -94,6 +95,7 @@ pub(super) fn source(site: &Site, request: &Parts) -> HttpResult {
             .map(|it| (it.name.clone(), record.events_of(it.id()).to_string()));
         Ok(reply::json(&Source {
             cluster: format!("{:016x}", record.cluster),
+            time_ms,
             partitions: record.ring.partitions().get(),
             namespaces: node.namespaces().all().map(namespaces::describe).collect(),
             restores: restores(node),

@@ -7,7 +7,7 @@
 //! | `read` | `GET /v1/objects/{namespace}` and `GET /v1/fingerprints/{namespace}` |
 //! | `pages` | reading the pages of a range of partitions, at a pace that yields to clients |
 //! | `window` | reading many chunks at once in a cluster with several data centres |
-//! | `deltas` | `POST /v1/deltas/{namespace}`: the changes of consistent groups, for snapshots |
+//! | `cuts` | `/v1/cuts`: views of the cluster at one moment |
 //! | `write` | `POST /v1/objects/{namespace}` |
 //! | `replace` | replacing one key with a record |
 //! | `collection` | writing a collection, so that readers never see a part of it |
@@ -16,7 +16,7 @@
 
 mod backup;
 mod collection;
-mod deltas;
+mod cuts;
 mod pages;
 mod parts;
 mod read;
@@ -77,8 +77,8 @@ struct Scope {
     name: String,
     id: NamespaceId,
     origin: NamespaceId,
-    /// The token of the namespace's last swap, or 0.
-    swap: u64,
+    /// The cut that the request reads.
+    cut: Option<u64>,
     conflict: Conflict,
     is_consistent: bool,
     is_restoring: bool,
@@ -110,6 +110,7 @@ pub(super) async fn answer(
     match page {
         Page::SavedUsers => return backup::users(site, caller, request, body).await,
         Page::LastBackup => return backup::last(site, request, body).await,
+        Page::Cuts => return cuts::answer(site, caller, request, path).await,
         Page::BackupSource => return backup::source(site, request),
         _ => {}
     }
@@ -120,12 +121,11 @@ pub(super) async fn answer(
     match page {
         Page::Restore => backup::restore(site, &scope, request, body).await,
         Page::SavedEvents => backup::events(site, caller, &scope, request).await,
-        Page::Deltas => deltas::answer(site, caller, (&scope, request), body).await,
-        Page::Fingerprint => read::fingerprint(site, &scope, request).await,
+        Page::Fingerprint => read::fingerprint(site, scope, request).await,
         _ if request.method == Method::POST => {
             write::batch(site, caller, scope, request, body).await
         }
-        _ => read::page(site, caller, &scope, request).await,
+        _ => read::page(site, caller, scope, request).await,
     }
 }
 
@@ -146,6 +146,10 @@ impl Scope {
         let &[name] = path else { return Err(unexpected()) };
         let name = percent::decode_text(name, Plus::Literal)
             .map_err(|error| bad_path("namespace", &error))?;
+        Self::named(site, caller, &name)
+    }
+
+    fn named(site: &Site, caller: &Caller, name: &str) -> Result<Self, Refusal> {
         let is_scripts = name == record::SCRIPTS;
         if is_scripts {
             caller.check(site, "a transfer of scripts", |it| it.check_action(Action::BACKUP))?;
@@ -156,13 +160,13 @@ impl Scope {
             node.admission().map_err(|failure| site.refuse(&failure, Intent::Read))?;
             let record = node.record().ok_or_else(unexpected)?;
             let all = node.namespaces();
-            let policy = if is_scripts { all.get(SCRIPTS) } else { all.by_name(&name) };
-            let policy = policy.ok_or_else(|| no_such_namespace(&name))?;
+            let policy = if is_scripts { all.get(SCRIPTS) } else { all.by_name(name) };
+            let policy = policy.ok_or_else(|| no_such_namespace(name))?;
             Ok(Self {
-                name: name.clone(),
+                name: name.to_owned(),
                 id: if is_scripts { SCRIPTS } else { policy.id() },
                 origin: policy.origin(),
-                swap: record.replacements.current.of(policy.origin()).swap,
+                cut: None,
                 conflict: policy.conflict,
                 is_consistent: policy.is_consistent(),
                 is_restoring: record.backups.restores.contains_key(&policy.id()),

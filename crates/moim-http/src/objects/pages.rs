@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use moim_api::record::Cursor;
 use moim_core::NamespaceId;
+use moim_core::object::Collection;
 use moim_core::quorum::Level;
 use moim_protocol::api::{Action, Failure, Found, Intent, ReplicaError};
 use moim_protocol::keyspace::key_hash;
@@ -21,7 +22,7 @@ use moim_protocol::{Outcome, Request};
 use super::window::{Piece, Sample};
 use super::{BURST_PAUSE, Scope, TIMEOUT_MS};
 use crate::operation::unexpected;
-use crate::problem::Refusal;
+use crate::problem::{Kind, Refusal};
 use crate::site::Site;
 
 /// The partitions that one survey covers.
@@ -222,8 +223,8 @@ impl<'a> Pages<'a> {
                 continue;
             }
             let outcome = reply.await;
-            self.is_fetching = is_fetching(self.site, &outcome);
-            let Objects::Chunk(page) = objects_of(self.site, outcome)? else {
+            self.is_fetching = self.scope.cut.is_none() && is_fetching(self.site, &outcome);
+            let Objects::Chunk(page) = objects_of(self.site, self.scope, outcome)? else {
                 return Err(unexpected());
             };
             self.coverage = self.coverage.and(page.coverage);
@@ -262,10 +263,29 @@ pub(super) async fn read_whole(
     let Some(partition) = slot.map(|slot| scope.partitions.of(slot)) else { return Ok(None) };
     let query = Query::Chunk { partition, from_hash: key_hash(key), limit: 1 };
     let selection = Selection { prefix: key.clone(), w: None, allow_incomplete };
-    let Objects::Chunk(page) = objects_of(site, ask(site, scope, &selection, query).await)? else {
+    let Objects::Chunk(page) = objects_of(site, scope, ask(site, scope, &selection, query).await)?
+    else {
         return Err(unexpected());
     };
     Ok(page.entries.into_iter().find(|(name, _)| name == key).map(|(_, found)| found))
+}
+
+/// Reads a part of a key for which a cut has returned this stub. Also returns the rank of the next part.
+pub(super) async fn read_pinned_part(
+    site: &Site,
+    scope: &Scope,
+    (key, stub): (&Bytes, &Collection),
+    from: usize,
+) -> Result<(Bytes, Option<usize>), Refusal> {
+    let slot = site.context.handle.view(|node| Some(node.namespaces().get(scope.id)?.slot_of(key)));
+    let (slot, location) = slot.zip(stub.location()).ok_or_else(unexpected)?;
+    let (partition, holder) = (scope.partitions.of(slot), location.node);
+    let query = Query::Elements { partition, holder, from: from as u64 };
+    let selection = Selection { prefix: key.clone(), ..Selection::default() };
+    match objects_of(site, scope, ask(site, scope, &selection, query).await)? {
+        Objects::Elements(part, next) => Ok((part, next.and_then(|it| it.try_into().ok()))),
+        _ => Err(unexpected()),
+    }
 }
 
 /// The most partitions for one call of [`survey`].
@@ -299,7 +319,7 @@ pub(super) async fn survey(
     }
     let mut all = Vec::new();
     for reply in replies {
-        let Objects::Survey(summaries) = objects_of(site, reply.await)? else {
+        let Objects::Survey(summaries) = objects_of(site, scope, reply.await)? else {
             return Err(unexpected());
         };
         all.extend(summaries);
@@ -315,16 +335,16 @@ fn ask<'a>(
     query: Query,
 ) -> impl Future<Output = Outcome> + use<'a> {
     let Selection { prefix, w, allow_incomplete } = selection.clone();
-    let action = Action::Objects { query, allow_incomplete };
+    let action = Action::Objects { query, cut: scope.cut, allow_incomplete };
     let timeout_ms = Some(TIMEOUT_MS);
     let request = Request { namespace: scope.id, key: prefix, action, r: None, w, timeout_ms };
     site.context.handle.transfer(request)
 }
 
-fn objects_of(site: &Site, outcome: Outcome) -> Result<Objects, Refusal> {
+fn objects_of(site: &Site, scope: &Scope, outcome: Outcome) -> Result<Objects, Refusal> {
     match outcome {
         Outcome::Objects(objects) => Ok(*objects),
-        Outcome::Failed(failure) => Err(refusal(site, &failure)),
+        Outcome::Failed(failure) => Err(refusal(site, scope, &failure)),
         _ => Err(unexpected()),
     }
 }
@@ -343,17 +363,34 @@ fn is_fetching(site: &Site, outcome: &Outcome) -> bool {
 }
 
 /// The problem of a failed query. The usual text about read levels does not apply to it.
-fn refusal(site: &Site, failure: &Failure) -> Refusal {
+fn refusal(site: &Site, scope: &Scope, failure: &Failure) -> Refusal {
     let mut problem = site.refuse(failure, Intent::Read);
-    if let Failure::Unavailable { level, .. } = failure {
-        let nodes = problem.missing.iter().map(|missing| {
-            format!("{}: {}", missing.address.as_ref().unwrap_or(&missing.node), missing.why)
-        });
-        problem.detail = format!(
-            "a write that was acknowledged at {level} may be only on nodes that cannot be read now ({}). Retry when \
-             they are back, or let a backup or a file accept the loss with --allow-incomplete (allow_incomplete=true)",
-            nodes.collect::<Vec<_>>().join("; ")
+    let Failure::Unavailable { level, missing, .. } = failure else { return problem };
+    let has = |why| scope.cut.is_some() && missing.iter().any(|it| it.1 == why);
+    if has(ReplicaError::Forgotten) {
+        let names =
+            problem.missing.iter().map(|it| it.address.as_ref().unwrap_or(&it.node).as_str());
+        return Kind::Gone.because(format!(
+            "the view of one moment is lost on {}. That server has failed, its disk is filling up, or the ring has changed",
+            names.collect::<Vec<_>>().join(", ")
+        ));
+    }
+    if has(ReplicaError::CatchUp) {
+        return Kind::Gone.because(
+            "the copies of a very large collection had concurrent writes in the view of one moment, and were not merged yet",
         );
     }
+    problem.detail = format!(
+        "a write that was acknowledged at {level} may be only on nodes that cannot be read now ({}). Retry when \
+         they are back, or let a backup or a file accept the loss with --allow-incomplete (allow_incomplete=true)",
+        missing_nodes(&problem)
+    );
     problem
+}
+
+/// Lists the nodes of a problem, each with its cause.
+pub(super) fn missing_nodes(problem: &Refusal) -> String {
+    let nodes = problem.missing.iter();
+    let nodes = nodes.map(|it| format!("{}: {}", it.address.as_ref().unwrap_or(&it.node), it.why));
+    nodes.collect::<Vec<_>>().join("; ")
 }

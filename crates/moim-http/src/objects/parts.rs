@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use moim_api::record::{self, KeyRecord, Part, ValueType, Version};
 use moim_commands::acl::Rights;
-use moim_commands::transfer::{Destination, SavedPart, encode_part};
+use moim_commands::transfer::{Destination, FULL_PART, SavedPart, encode_part};
 use moim_core::NamespaceId;
 use moim_core::object::paged::{PagedVersion, attempt};
-use moim_core::object::{Bitmap, Collection, Kind as CollectionKind, Size};
+use moim_core::object::{Bitmap, Collection, Kind as CollectionKind};
 
 use super::Scope;
+use super::pages::read_pinned_part;
 use super::read::unreadable;
 use super::replace::{KeyWriter, NotWritten};
 use crate::access::Caller;
@@ -28,9 +29,6 @@ use crate::site::Site;
 
 /// A paged collection is read in parts if it would take more memory than this.
 const WHOLE_BYTES_MAX: u64 = if cfg!(test) { 0 } else { 16 << 20 };
-
-/// The size at which a part is full. A restore may change two pages of indexes for each element.
-const FULL: Size = Size { elements: 2_048, bytes: 1 << 20 };
 
 /// How long a state waits for the next request, and how long after its last part.
 const IDLE_MAX: Duration = Duration::from_mins(10);
@@ -58,6 +56,8 @@ pub(super) struct Readings(Rc<States>);
 struct State {
     key: Bytes,
     collection: Collection,
+    /// The cut that has the elements, if the collection is a stub.
+    cut: Option<u64>,
     /// The first rank of each part so far, and of the next one.
     starts: Vec<usize>,
     began: Instant,
@@ -74,7 +74,9 @@ pub(super) fn is_divided(site: &Site, scope: &Scope, key: &[u8], collection: &Co
             .handle
             .view(|node| Some(node.namespaces().get(scope.id)?.usual_value_bytes_max()))
     };
-    if collection.is_bitmap() {
+    if !collection.has_elements() {
+        true
+    } else if collection.is_bitmap() {
         Some(whole_bytes(collection).saturating_add(key.len() as u64)) > bytes_max()
     } else {
         collection.is_paged() && whole_bytes(collection) > WHOLE_BYTES_MAX
@@ -94,16 +96,17 @@ impl Readings {
     /// Keeps a collection, and returns its first part.
     pub(super) async fn begin(
         &self,
+        site: &Site,
         scope: &Scope,
         key: &[u8],
         collection: &Collection,
     ) -> Result<KeyRecord, Refusal> {
-        let id = (scope.id, (collection.digest() >> 64) as u64);
-        self.keep(id, key, collection);
-        self.read(id, 0).await
+        let id = (scope.origin, (collection.digest() >> 64) as u64 ^ scope.cut.unwrap_or(0));
+        self.keep(id, key, collection, scope.cut);
+        self.read(id, 0, Some((site, scope))).await
     }
 
-    fn keep(&self, id: (NamespaceId, u64), key: &[u8], collection: &Collection) {
+    fn keep(&self, id: (NamespaceId, u64), key: &[u8], collection: &Collection, cut: Option<u64>) {
         let mut states = self.0.borrow_mut();
         if states.is_empty() {
             tokio::task::spawn_local(drop_idle(Rc::downgrade(&self.0)));
@@ -118,7 +121,7 @@ impl Readings {
         }
         let (key, collection) = (Bytes::copy_from_slice(key), collection.unloaded());
         let (began, until) = (Instant::now(), Instant::now() + IDLE_MAX);
-        states.insert(id, State { key, collection, starts, began, until, readers });
+        states.insert(id, State { key, collection, cut, starts, began, until, readers });
     }
 
     /// Renews the states that may wait for the client of `id`. An older state belongs to a client that has gone.
@@ -132,24 +135,28 @@ impl Readings {
         }
     }
 
-    async fn read(&self, id: (NamespaceId, u64), index: usize) -> Result<KeyRecord, Refusal> {
-        let start =
-            |it: &State| Some((it.key.clone(), it.collection.clone(), *it.starts.get(index)?));
-        let (key, collection, from) = self.0.borrow().get(&id).and_then(start).ok_or_else(gone)?;
+    /// The parts of a stub come from the node of `source`.
+    async fn read(
+        &self,
+        id: (NamespaceId, u64),
+        index: usize,
+        source: Option<(&Site, &Scope)>,
+    ) -> Result<KeyRecord, Refusal> {
+        let start = |it: &State| {
+            Some((it.key.clone(), it.collection.clone(), it.cut, *it.starts.get(index)?))
+        };
+        let (key, collection, cut, from) =
+            self.0.borrow().get(&id).and_then(start).ok_or_else(gone)?;
         let (_, value_type) =
             TYPES.into_iter().find(|it| Some(it.0) == collection.kind()).ok_or_else(unexpected)?;
         let (written_ms, expires_ms) = (collection.written().millis(), collection.expires_ms());
-        let version = collection.base_version().cloned();
-        let refusal = move |miss| {
-            if version.as_ref().is_some_and(PagedVersion::is_revoked) {
-                gone()
-            } else {
-                unreadable(miss)
+        let (value, next) = match source.filter(|_| !collection.has_elements()) {
+            Some((site, scope)) => {
+                let scope = Scope { cut, ..scope.clone() };
+                read_pinned_part(site, &scope, (&key, &collection), from).await?
             }
+            None => encode(collection, from).await?,
         };
-        let encode = move || attempt(|| encode_part(&collection.unloaded().contents(), from, FULL));
-        let (value, next) =
-            tokio::task::spawn_blocking(encode).await.or(Err(unexpected()))?.map_err(refusal)?;
         if let Some(state) = self.0.borrow_mut().get_mut(&id) {
             state.readers = state.readers.saturating_sub(next.is_none().into());
             state.until = Instant::now()
@@ -167,6 +174,15 @@ impl Readings {
             part,
         })
     }
+}
+
+async fn encode(collection: Collection, from: usize) -> Result<(Bytes, Option<usize>), Refusal> {
+    let version = collection.base_version().cloned();
+    let is_revoked = || version.as_ref().is_some_and(PagedVersion::is_revoked);
+    let encode =
+        move || attempt(|| encode_part(&collection.unloaded().contents(), from, FULL_PART));
+    let encoded = tokio::task::spawn_blocking(encode).await.or(Err(unexpected()))?;
+    encoded.map_err(|miss| if is_revoked() { gone() } else { unreadable(miss) })
 }
 
 /// Drops the states whose clients have gone, until none is left.
@@ -194,14 +210,14 @@ pub(super) async fn answer(site: &Site, caller: &Caller, scope: &Scope, part: &s
         part.split_once('.').and_then(|(token, index)| token.parse().ok().zip(index.parse().ok()));
     let why = "'part' must be the token of a record, a dot, and the index of a later part";
     let (token, index) = parsed.ok_or_else(|| Kind::BadRequest.because(why))?;
-    let (readings, id) = (&site.transfers.readings, (scope.id, token));
+    let (readings, id) = (&site.transfers.readings, (scope.origin, token));
     let key = readings.0.borrow().get(&id).map(|state| state.key.clone()).ok_or_else(gone)?;
     caller.check(site, "a part of a key", |it| it.check_key(&key, Rights::READ))?;
     let room = site.gather()?;
     Ok(reply::body_in(
         room,
         record::MEDIA_TYPE,
-        KeyRecord::encode_all(&[readings.read(id, index).await?]),
+        KeyRecord::encode_all(&[readings.read(id, index, Some((site, scope))).await?]),
     ))
 }
 
@@ -250,7 +266,7 @@ mod tests {
     #[tokio::test]
     async fn a_key_is_kept_while_the_client_reads_an_earlier_key_of_its_page() {
         let mut list = Contents::new(CollectionKind::List);
-        (0..=FULL.elements).for_each(|_| list.insert_item(0, "job".into()));
+        (0..=FULL_PART.elements).for_each(|_| list.insert_item(0, "job".into()));
         let author = Author {
             time: Hlc::from_millis(1),
             wall_ms: 0,
@@ -267,20 +283,20 @@ mod tests {
         tokio::task::LocalSet::new()
             .run_until(async {
                 for id in [first, second] {
-                    readings.keep(id, b"key", &list);
-                    assert!(readings.read(id, 0).await.is_ok());
+                    readings.keep(id, b"key", &list, None);
+                    assert!(readings.read(id, 0, None).await.is_ok());
                 }
                 // Another client reads all of the second key.
-                readings.keep(second, b"key", &list);
-                assert!(readings.read(second, 1).await.is_ok());
+                readings.keep(second, b"key", &list, None);
+                assert!(readings.read(second, 1, None).await.is_ok());
                 let now = Instant::now();
                 readings.0.borrow_mut().get_mut(&second).unwrap().until = now;
-                assert!(readings.read(first, 1).await.is_ok());
+                assert!(readings.read(first, 1, None).await.is_ok());
                 assert!(readings.0.borrow()[&second].until >= now + IDLE_MAX);
 
                 readings.0.borrow_mut().get_mut(&first).unwrap().began += 2 * IDLE_MAX;
                 readings.0.borrow_mut().get_mut(&second).unwrap().until = now;
-                assert!(readings.read(first, 1).await.is_ok());
+                assert!(readings.read(first, 1, None).await.is_ok());
                 assert_eq!(readings.0.borrow()[&second].until, now, "a later backup keeps the key");
             })
             .await;

@@ -14,7 +14,7 @@ use moim_protocol::namespace::SCRIPTS;
 use sha2::{Digest as _, Sha256};
 
 use super::pages::{Pages, Selection, bytes_of, survey, survey_width};
-use super::{Scope, parts};
+use super::{Scope, cuts, parts};
 use crate::access::{Caller, check_command};
 use crate::document::Fingerprint;
 use crate::operation::unexpected;
@@ -30,12 +30,8 @@ const PAGE_BYTES_MAX: u32 = 8 << 20;
 /// A page ends after this time even if it is not full, so that its client can show progress.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
-/// The same time with several data centres, where each page begins with two round trips. It does
-/// not apply to a consistent namespace, whose backup must read the logs between its pages.
+/// The same time with several data centres, where each page begins with two round trips.
 const REMOTE_PAGE_TIME: Duration = Duration::from_secs(10);
-
-/// A range of occupied partitions includes gaps up to this size, because each range costs a backup one request.
-const GAP_PARTITIONS_MAX: u16 = 4;
 
 /// The most bytes of a key that an error shows.
 const SHOWN_KEY_BYTES: usize = 100;
@@ -50,12 +46,14 @@ const WHOLE_LIMITS_MAX: u64 = 2;
 pub(super) async fn page(
     site: &Site,
     caller: &Caller,
-    scope: &Scope,
+    mut scope: Scope,
     request: &Parts,
 ) -> HttpResult {
     caller.check(site, "a page of records", |it| check_command(it, "scan"))?;
-    let known = ["from", "to", "prefix", "bytes", "w", "allow_incomplete", "part"];
+    let known = ["from", "to", "prefix", "bytes", "w", "allow_incomplete", "part", "cut"];
     let query = Query::parse(request.uri.query(), &known)?;
+    scope.cut = query.text("cut")?.map(cuts::parse).transpose()?;
+    let scope = &scope;
     if let Some(part) = query.text("part")? {
         return parts::answer(site, caller, scope, part).await;
     }
@@ -68,8 +66,7 @@ pub(super) async fn page(
     let mut pages = Pages::new(site, scope, selection, range(&query, scope)?);
     let (room, began, mut out) = (site.gather()?, Instant::now(), Vec::new());
     let start = pages.next();
-    let page_time =
-        if scope.reads_remotely && !scope.is_consistent { REMOTE_PAGE_TIME } else { PAGE_TIME };
+    let page_time = if scope.reads_remotely { REMOTE_PAGE_TIME } else { PAGE_TIME };
     // The rest of a nearly full page is not worth a round trip to another data centre.
     let spare_bytes = if scope.reads_remotely { page_bytes / 4 } else { 0 };
     // A page must move the cursor, unless it waits for the fetch of a key in parts.
@@ -128,11 +125,11 @@ async fn first_record(
         .filter(|it| found.unfinished().is_none() && parts::is_divided(site, scope, key, it))
     {
         if request.headers.contains_key(record::PARTS_HEADER) {
-            return site.transfers.readings.begin(scope, key, large).await.map(Some);
+            return site.transfers.readings.begin(site, scope, key, large).await.map(Some);
         }
         let limit_bytes =
             WHOLE_LIMITS_MAX * site.context.handle.view(|node| node.options().collection_bytes_max);
-        if parts::whole_bytes(large) > limit_bytes {
+        if !large.has_elements() || parts::whole_bytes(large) > limit_bytes {
             let shown = moim_api::percent::encode(&key[..key.len().min(SHOWN_KEY_BYTES)]);
             return Err(Kind::TooLarge.because(format!(
                 "the key '{shown}' would take more than {limit_bytes} bytes of memory as one record. Read it in parts with the \
@@ -160,8 +157,10 @@ fn with_prefix_remedy(mut refusal: Refusal) -> Refusal {
 }
 
 /// Answers `GET /v1/fingerprints/{namespace}`.
-pub(super) async fn fingerprint(site: &Site, scope: &Scope, request: &Parts) -> HttpResult {
-    let query = Query::parse(request.uri.query(), &["from", "to", "w"])?;
+pub(super) async fn fingerprint(site: &Site, mut scope: Scope, request: &Parts) -> HttpResult {
+    let query = Query::parse(request.uri.query(), &["from", "to", "w", "cut"])?;
+    scope.cut = query.text("cut")?.map(cuts::parse).transpose()?;
+    let scope = &scope;
     let selection =
         Selection { w: query.level("w")?, allow_incomplete: true, ..Selection::default() };
     let (from, end) = range(&query, scope)?;
@@ -169,15 +168,11 @@ pub(super) async fn fingerprint(site: &Site, scope: &Scope, request: &Parts) -> 
     let mut hash = Sha256::new();
     hash.update(format!("{} {} {} {end}", scope.cluster, scope.id.0, from.partition));
     let (mut values, mut is_known, mut silent) = (0, true, 0_u8);
-    let mut occupied = Vec::new();
     let width = survey_width(site, scope);
     for first in (from.partition..end).step_by(width.into()) {
         let range = first..end.min(first + width);
         for summary in survey(site, scope, &selection, range).await? {
             values += summary.values;
-            if !summary.is_empty() || scope.may_be_stale(&summary, selection.w) {
-                add_to_ranges(&mut occupied, summary.partition.get());
-            }
             silent = summary.coverage.silent.max(silent);
             is_known &= summary.fingerprint.is_some() && !summary.coverage.is_incomplete;
             is_known &= !scope.may_be_stale(&summary, selection.w);
@@ -189,23 +184,7 @@ pub(super) async fn fingerprint(site: &Site, scope: &Scope, request: &Parts) -> 
     let number = first_half.fold(0, |number: u128, byte| number << 8 | u128::from(byte));
     let fingerprint = is_known.then(|| format!("{number:032x}"));
     let (partitions, complete_for_w) = (scope.partitions.get(), silent.saturating_add(1));
-    let occupied = scope.is_consistent.then_some(occupied);
-    let last_swap = (scope.swap != 0).then(|| format!("{:016x}", scope.swap));
-    Ok(reply::json(&Fingerprint {
-        fingerprint,
-        values,
-        partitions,
-        complete_for_w,
-        occupied,
-        last_swap,
-    }))
-}
-
-fn add_to_ranges(ranges: &mut Vec<[u16; 2]>, partition: u16) {
-    match ranges.last_mut() {
-        Some([_, end]) if partition <= *end + GAP_PARTITIONS_MAX => *end = partition + 1,
-        _ => ranges.push([partition, partition + 1]),
-    }
+    Ok(reply::json(&Fingerprint { fingerprint, values, partitions, complete_for_w }))
 }
 
 /// The cursor and the end partition in a query.

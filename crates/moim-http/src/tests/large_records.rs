@@ -114,32 +114,6 @@ fn a_key_keeps_its_value_until_a_large_value_has_replaced_it() {
 }
 
 #[test]
-fn a_delta_reports_a_replaced_key_only_after_its_last_part() {
-    let settings = short_requests();
-    with(Setup { settings, ..Setup::default() }, |server| async move {
-        super::consistent::create(&server).await;
-        let delta = async |after: &Value| {
-            let body = json!({ "groups": [{ "partition": 242, "after": after }] }).to_string();
-            server.ask("POST /v1/deltas/c", "", body).await
-        };
-        // This key is in partition 242.
-        let old = KeyRecord { key: "{a}".into(), ..list(0..640) };
-        let new = KeyRecord { key: "{a}".into(), ..list(1_000..1_640) };
-        finish(&server, "c", &old).await;
-        let position = delta(&Value::Null).await.json()["groups"][0]["position"].clone();
-        assert!(!send(&server, "c", &new).await);
-        let has_records = async || {
-            let reply = delta(&position).await;
-            assert_eq!(reply.status, 200);
-            reply.json()["groups"][0]["records"].as_str().is_some_and(|it| !it.is_empty())
-        };
-        assert!(!has_records().await);
-        finish(&server, "c", &new).await;
-        assert!(has_records().await);
-    });
-}
-
-#[test]
 fn a_batch_writes_nothing_after_its_deadline() {
     with_server(|server| async move {
         let ask = async |deadline_ms: u64| {

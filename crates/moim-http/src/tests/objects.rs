@@ -305,32 +305,26 @@ fn a_restore_that_was_taken_over_or_has_ended_changes_nothing() {
 }
 
 #[test]
-fn a_delta_has_the_current_values_of_the_changed_keys() {
+fn a_cut_keeps_the_keys_of_its_moment_until_it_ends() {
     with_server(|server| async move {
         super::consistent::create(&server).await;
-        let delta = async |after: Value| {
-            let body = json!({ "groups": [{ "partition": 242, "after": after }] }).to_string();
-            server.ask("POST /v1/deltas/c", "", body).await.json()["groups"][0].clone()
-        };
-        // These keys are in partition 242.
-        let tagged = |it: KeyRecord| KeyRecord { key: [b"{a}", &it.key[..]].concat().into(), ..it };
-        post(&server, "c", &[string("{a}same", "v"), string("{a}gone", "v")]).await;
-        let position = delta(Value::Null).await["position"].clone();
-        let mut changed: Vec<_> = collections(3_000).into_iter().map(tagged).collect();
-        post(&server, "c", &changed).await;
-        post(&server, "c", &[KeyRecord::deletion("{a}gone".into()), string("elsewhere", "v")])
-            .await;
-
-        let first = delta(position).await;
-        assert_eq!(first["state"], "current");
-        let records = STANDARD.decode(first["records"].as_str().unwrap()).unwrap();
-        let mut found =
-            by_key(&KeyRecord::decode_all(records.into()).map(Result::unwrap).collect::<Vec<_>>());
-        assert_eq!(found.remove(&b"{a}gone"[..]), Some(KeyRecord::deletion("{a}gone".into())));
-        changed.sort_by_key(|record| record.key.clone());
-        assert!(found.values().map(content_of).eq(changed.iter().map(content_of)));
-        assert_eq!(delta(first["position"].clone()).await["records"], "");
-        assert_eq!(delta(u64::MAX.to_string().into()).await["state"], "gone");
+        let old =
+            [collections(3_000), vec![string("changed", "old"), string("gone", "old")]].concat();
+        let mut new =
+            [collections(3_100), vec![string("changed", "new"), string("later", "new")]].concat();
+        new.push(KeyRecord::deletion("gone".into()));
+        for namespace in ["0", "c"] {
+            post(&server, namespace, &old).await;
+            let before = read(&server, namespace, "").await;
+            let cut =
+                server.ask(&format!("POST /v1/cuts?namespace={namespace}"), "", "").await.json();
+            let id = cut["id"].as_str().unwrap();
+            post(&server, namespace, &new).await;
+            assert!(read(&server, namespace, &format!("cut={id}")).await == before);
+            server.get(&format!("/v1/objects/1?cut={id}")).await.problem(410, "gone");
+            assert_eq!(server.ask(&format!("DELETE /v1/cuts/{id}"), "", "").await.status, 204);
+            server.get(&format!("/v1/objects/{namespace}?cut={id}")).await.problem(410, "gone");
+        }
     });
 }
 

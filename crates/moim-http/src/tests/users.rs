@@ -117,7 +117,8 @@ fn only_admins_change_the_cluster() {
             "/v1/kv/{namespace}/{key}",
             "/v1/lock/{namespace}/{key}",
             "/v1/objects/{namespace}",
-            "/v1/deltas/{namespace}",
+            "/v1/cuts",
+            "/v1/cuts/{id}",
         ];
         for route in ROUTES.iter().filter(|route| !of_keys.contains(&route.template)) {
             let changes = route.methods.iter().filter(|method| !method.is_safe());

@@ -12,7 +12,6 @@ use moim_protocol::lease::LocalRead;
 use moim_protocol::limits::NamespaceUsage;
 use moim_protocol::membership::{Change, ClusterRecord, FeatureLevel, Hello, MemberInfo, Settings};
 use moim_protocol::namespace::Namespaces;
-use moim_protocol::objects::KeptState;
 use moim_protocol::options::Options;
 use moim_protocol::pubsub::Subscriptions;
 use moim_protocol::recovery::{RecoveryOutcome, RemovalView};
@@ -120,10 +119,6 @@ impl NodeApi for Node {
 
     fn member_state(&self, node: NodeId) -> MemberState {
         Self::member_state(self, node)
-    }
-
-    fn kept_state(&self, digest: u128) -> KeptState {
-        Self::kept_state(self, digest)
     }
 
     fn has_leases(&self) -> bool {

@@ -5,16 +5,11 @@ use moim_core::merkle::Place;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::consensus::ConsensusMessage;
 use moim_protocol::message::OverviewMessage;
-use moim_protocol::objects::{Answer, KeptState, Part};
+use moim_protocol::objects::{Answer, Part};
 
 use super::Node;
 
 impl Node {
-    /// Returns the paged collection with this digest, if a recent delta has named it.
-    pub fn kept_state(&self, digest: u128) -> KeptState {
-        self.state.store.snapshot(digest, self.state.now.wall_ms)
-    }
-
     /// Lets the groups follow the cluster record and the name of this node's disk.
     pub(super) fn follow_groups(&mut self) {
         self.consensus.follow(self.ring_change.disk(), &mut self.state);

@@ -22,8 +22,15 @@ const LOCAL_STEPS_MAX: u64 = 1 << 20;
 
 impl Node {
     pub(super) fn on_input(&mut self, input: Input) {
+        let Some(input) = self.unless_held_for_cut(input) else { return };
         let state = &mut self.state;
         match input {
+            Input::TransferRequest(id, request) if super::cut::is_about_cut(&request) => {
+                self.on_cut_request(id, &request);
+            }
+            Input::Request(id, request) if super::cut::is_about_cut(&request) => {
+                self.on_cut_request(id, &request);
+            }
             Input::Request(id, request) if state.awaits_restore(&request) => {
                 state.reject_as_restoring(id);
             }
@@ -55,6 +62,7 @@ impl Node {
             Input::Reading(id) => self.replica.note_disk(id),
             Input::Loaded(id, result) => self.on_loaded(id, result),
             Input::Listed(id, page) => self.on_listed(id, page),
+            Input::PinRead(id, read) => Replica::on_pin_read(id, *read, state),
             Input::DiskFailed(reason) => self.halt(reason),
             Input::EngineExcess(bytes) => state.store.shrink_cache(bytes, &state.options),
             Input::Reloaded(options) => state.rate_limiter.set_rates(&options),
@@ -213,6 +221,7 @@ impl Node {
             Message::Limits(message) => self.on_limits(from, *message),
             Message::Tracking(message) => self.invalidation.on_message(from, *message, state),
             Message::Lease(id, message) => self.on_lease((from, id), *message),
+            Message::Cut(id, message) => self.on_cut_message(from, id, *message),
             Message::Gossip(entries) => self.on_gossip(from, entries),
             Message::Unsupported { op } => self.on_unsupported(from, op),
             Message::Unknown { op: Some(op) } => {

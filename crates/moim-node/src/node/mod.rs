@@ -25,6 +25,7 @@
 //! | `settings` | comparing cluster settings with peers, and adopting them when joining |
 //! | `records` | reacting to a new cluster record |
 //! | `regrouping` | holding requests while the voters of a namespace change |
+//! | `cut` | taking a view of the cluster at one moment |
 //! | `record_spread` | sending and fetching the record |
 //! | `recovery` | forced recovery, and excluding the lost members |
 //! | `changes` | checking a ring change before it starts, cancelling it, and explaining why it waits |
@@ -39,6 +40,7 @@ mod api;
 mod availability;
 mod batched_reads;
 mod changes;
+mod cut;
 mod fences;
 mod gossip;
 mod groups;
@@ -109,6 +111,7 @@ pub struct Node {
     stability: Stability,
     lag: Lag,
     regrouping: Option<Box<regrouping::Regrouping>>,
+    cuts: cut::Cuts,
     metering: Metering,
     eviction: Eviction,
     ring_change: RingChange,
@@ -163,6 +166,7 @@ impl Node {
             stability: Stability::default(),
             lag: Lag::default(),
             regrouping: None,
+            cuts: cut::Cuts::default(),
             metering: Metering::default(),
             eviction: Eviction::default(),
             ring_change: RingChange::new(votes),
@@ -257,6 +261,7 @@ impl Node {
             || self.consensus.advance(scripts, &mut self.state)
             || self.coordinator.advance_wide(scripts, &mut self.state)
             || self.send_read_batches()
+            || self.advance_cuts()
         {
             self.run_local();
         }
@@ -459,6 +464,7 @@ impl Node {
         self.state.drop_held();
         self.state.halted = Some(reason.clone());
         self.reject_held_requests();
+        self.end_cuts();
         self.coordinator.end_all(&mut self.state);
         self.fence.end_all(&mut self.state);
         self.replica.end_all(&mut self.state);

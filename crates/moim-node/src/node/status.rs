@@ -250,6 +250,10 @@ impl Node {
     /// The number of requests and other operations that are waiting for a reply.
     pub(super) fn operations(&self) -> usize {
         let held = self.held.as_ref().map_or(0, |held| held.requests());
-        self.coordinator.load() + self.replica.load() + self.anti_entropy.load() + held
+        self.coordinator.load()
+            + self.replica.load()
+            + self.anti_entropy.load()
+            + held
+            + self.cuts.requests()
     }
 }

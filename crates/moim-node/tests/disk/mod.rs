@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use moim_core::object::paged::{Miss, PageSource};
 use moim_storage::memory::MemoryEngine;
-use moim_storage::{Engine, Family};
+use moim_storage::{Batch, Durability, Engine, Family, PageLimit, Snapshot, Write};
 
 pub(crate) struct Disk(Mutex<MemoryEngine>);
 
@@ -17,6 +17,23 @@ impl Disk {
 
     pub(crate) fn engine(&self) -> MutexGuard<'_, MemoryEngine> {
         self.0.lock().unwrap()
+    }
+
+    /// A view of the objects and hints, as they will be after these batches.
+    pub(crate) fn snapshot_with<'a>(
+        &self,
+        unsynced: impl Iterator<Item = &'a Batch>,
+    ) -> Box<dyn Snapshot> {
+        let all = PageLimit { entries_max: usize::MAX, bytes_max: usize::MAX };
+        let puts = |family| {
+            let entries =
+                self.engine().scan(family, &[][..]..&[0xff; 64][..], all).unwrap().entries;
+            entries.into_iter().map(|(key, value)| Write::Put { family, key, value }).collect()
+        };
+        let batches = [Family::Data, Family::Hints].map(puts).into_iter().chain(unsynced.cloned());
+        let copy = MemoryEngine::new(None);
+        copy.apply(&batches.collect::<Vec<_>>(), Durability::Written).unwrap();
+        copy.snapshot()
     }
 }
 

@@ -12,6 +12,7 @@ use moim_protocol::RequestId;
 use moim_protocol::api::{
     Action, Expiry, Failure, HeatAnswer, Input, Outcome, ReplicaCopy, Request,
 };
+use moim_protocol::objects::{Objects, Query};
 use moim_protocol::program::Watched;
 use moim_protocol::update::{Condition, Reply, Update};
 use moim_storage::{Engine, Family, PageLimit};
@@ -120,7 +121,18 @@ impl World {
                 let disputed = page.partitions.iter().filter(|partition| !partition.agreed).count();
                 format!("{values} in {} partitions, {disputed} disputed", page.partitions.len())
             }
-            Outcome::Objects(objects) => format!("{objects:?}"),
+            Outcome::Objects(objects) => match *objects {
+                Objects::Cut { id, .. } => {
+                    self.last_cut = Some(id);
+                    "taken".to_owned()
+                }
+                Objects::Chunk(chunk) => {
+                    let values =
+                        chunk.entries.iter().map(|(_, it)| it.versions[0].value().cloned());
+                    strings(&values.collect::<Vec<_>>())
+                }
+                other => format!("{other:?}"),
+            },
             Outcome::Confirmed => "confirmed".to_owned(),
             Outcome::Heat(members) => heat(members),
             Outcome::Failed(Failure::Unavailable { level, needed, got, missing, .. }) => {
@@ -229,6 +241,17 @@ impl World {
                 let count = PartitionCount::new(256).expect("a power of two");
                 let partition = count.of(moim_core::ring::Slot::of_key(key.as_bytes()));
                 Action::Keys(Box::new(moim_protocol::listing::KeyRange::of((partition, 0), 100)))
+            }
+            "take-cut" => Action::Objects {
+                query: Query::Cut { is_whole: true },
+                cut: None,
+                allow_incomplete: false,
+            },
+            "read-cut" => {
+                let count = PartitionCount::new(256).expect("a power of two");
+                let partition = count.of(moim_core::ring::Slot::of_key(key.as_bytes()));
+                let query = Query::Chunk { partition, from_hash: 0, limit: 16 };
+                Action::Objects { query, cut: self.last_cut, allow_incomplete: false }
             }
             "count" => {
                 let count = PartitionCount::new(256).expect("a power of two");

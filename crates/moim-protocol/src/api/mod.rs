@@ -62,6 +62,11 @@ pub enum Input {
     Loaded(ReadId, Result<Option<Bytes>, String>),
     /// A page of keys has been read from disk.
     Listed(ReadId, Result<ListedPage, String>),
+    /// A pin has been read. The result goes to this node and operation.
+    PinRead(
+        ReadId,
+        Box<((NodeId, crate::message::OpId), Result<crate::objects::Answer, ReplicaError>)>,
+    ),
     /// The disk failed: nothing after this is durable.
     DiskFailed(String),
     /// Starts a repair on demand: an anti-entropy exchange with every other owner.
@@ -127,6 +132,8 @@ pub enum Effect {
     },
     /// Like [`Self::List`], but read the summaries of objects instead of their values.
     ListSummaries(ReadId, Box<SummaryRead>),
+    /// Take, read or drop the pin of a cut.
+    Pin(Box<crate::cut::PinWork>),
     /// Send a message to a peer, in order. Without an open connection, drop it; the node learns of
     /// the closed connection separately.
     Send(NodeId, Message),

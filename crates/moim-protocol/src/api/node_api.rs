@@ -14,7 +14,6 @@ use crate::lease::LocalRead;
 use crate::limits::NamespaceUsage;
 use crate::membership::{Change, ClusterRecord, FeatureLevel, Hello, MemberInfo, Settings};
 use crate::namespace::Namespaces;
-use crate::objects::KeptState;
 use crate::options::Options;
 use crate::pubsub::Subscriptions;
 use crate::recovery::{RecoveryOutcome, RemovalView};
@@ -112,9 +111,6 @@ pub trait NodeApi: 'static {
 
     /// The state of a member as agreed by gossip.
     fn member_state(&self, node: NodeId) -> MemberState;
-
-    /// Returns the paged collection with this digest, if a recent delta has named it.
-    fn kept_state(&self, digest: u128) -> KeptState;
 
     /// Whether this node holds or has granted a lease.
     fn has_leases(&self) -> bool;

@@ -15,7 +15,6 @@ use crate::consensus::{
 use crate::consistent::{Change, ChangeKind, Changes, Operation, Precondition, Watch};
 use crate::keyspace;
 use crate::message::{Message, OpId};
-use crate::objects::{Delta, KeyState, Objects};
 
 const ID: RequestKey = RequestKey { origin: (NodeId(1), 2), number: 3 };
 
@@ -70,21 +69,8 @@ fn answers(outcomes: Vec<Outcome>) -> impl Iterator<Item = Answer> {
         ChangeKind::Expired,
     ];
     let changes = kinds.map(|kind| Change { stamp: time(), key: "k".into(), kind }).into();
-    let states = [
-        KeyState::Deleted,
-        KeyState::Object("object".into()),
-        KeyState::Omitted,
-        KeyState::Paged(7),
-    ];
-    let keys = states.map(|state| ("k".into(), state)).into();
-    let outcomes = outcomes.into_iter().chain([
-        Outcome::Changes(Changes { changes, position: time() }),
-        Outcome::Objects(Box::new(Objects::Delta(Delta {
-            keys,
-            position: time(),
-            has_more: true,
-        }))),
-    ]);
+    let outcomes =
+        outcomes.into_iter().chain([Outcome::Changes(Changes { changes, position: time() })]);
     let replies = outcomes.map(Reply::Outcome).chain([
         Reply::Object(Some("object".into()), 5),
         Reply::Object(None, 5),

@@ -10,6 +10,7 @@ use moim_core::{NamespaceId, NodeId};
 use super::samples::program;
 use crate::api::{Action, Failure, Now, Outcome, ReplicaError, Request};
 use crate::consensus::RequestKey;
+use crate::cut::{CutMessage, Stage};
 use crate::digests::{SnapshotDigest, SnapshotKeys};
 use crate::keyspace;
 use crate::lease::{Ask, Grant, LeaseMessage};
@@ -22,6 +23,7 @@ use crate::message::{
     AtomicWrite, CatchUpMessage, ChunkRequest, ElementChunk, KeyWrite, LoadRequest, Message, OpId,
     WriteResult,
 };
+use crate::objects::{Part, Question};
 use crate::pubsub::{
     Batch, ChannelMessage, Item, Kind, MessageTicket, Publication, Selection, Survey, Topic,
     WaitedKeyHash,
@@ -34,6 +36,7 @@ pub(super) fn messages() -> Vec<Message> {
     all.extend(tracking().into_iter().map(|it| Message::Tracking(Box::new(it))));
     all.extend(limits().into_iter().map(|it| Message::Limits(Box::new(it))));
     all.extend(leases().into_iter().map(|it| Message::Lease(9, Box::new(it))));
+    all.extend(cuts().into_iter().map(|it| Message::Cut(9, Box::new(it))));
     all.push(Message::ReadSnapshot(OpId(9), SnapshotKeys("keys".into())));
     all.extend([None, Some(SnapshotDigest(5))].map(|it| Message::Snapshot(OpId(9), it)));
     all.extend(catch_ups().into_iter().map(|it| Message::CatchUp(Box::new(it))));
@@ -240,5 +243,21 @@ fn wide_steps() -> Vec<WideMessage> {
         WideMessage::Unknown(op),
         WideMessage::WantPages(op, vec!["name".into()]),
         WideMessage::Pages(op, vec!["page".into(), "".into()]),
+    ]
+}
+
+fn cuts() -> Vec<CutMessage> {
+    let (namespace, first) =
+        (NamespaceId(1), moim_core::ring::PartitionCount::DEFAULT.partition(5).unwrap());
+    let part = Part::Elements("key".into(), 7);
+    vec![
+        CutMessage::Hold { only: Some(namespace), limit_ms: 80 },
+        CutMessage::Pin { wall_ms: 5, record: 2 },
+        CutMessage::Release(vec![NodeId(3)]),
+        CutMessage::Done(Stage::Pin),
+        CutMessage::Busy,
+        CutMessage::Abstains,
+        CutMessage::Keep(30),
+        CutMessage::Ask(OpId(9), Question { namespace, first, last: first, part, budget_ms: 4 }),
     ]
 }

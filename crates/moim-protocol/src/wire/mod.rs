@@ -28,6 +28,7 @@ mod common;
 pub mod consensus;
 #[cfg(test)]
 mod consensus_samples;
+mod cut;
 mod digests;
 mod exchange;
 #[cfg(test)]
@@ -179,6 +180,7 @@ mod kind {
     pub(super) const CHANNELS: u8 = 0xd0;
     pub(super) const TRACKING: u8 = 0xd4;
     pub(super) const LIMITS: u8 = 0xd8;
+    pub(super) const CUT: u8 = 0xd9;
     pub(super) const LEASE: u8 = 0xdc;
     pub(super) const READ_DIGESTS: u8 = 0xdd;
     pub(super) const DIGESTS: u8 = 0xde;
@@ -354,6 +356,7 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::DIGESTS => digests::replies(&mut reader),
         kind::READ_SNAPSHOT => digests::snapshot_request(&mut reader),
         kind::SNAPSHOT => digests::snapshot(&mut reader),
+        kind::CUT => Ok(Message::Cut(reader.u64("cut")?, Field::take(&mut reader, "cut message")?)),
         kind::LEASE => {
             Ok(Message::Lease(reader.u64("lease")?, Field::take(&mut reader, "lease message")?))
         }

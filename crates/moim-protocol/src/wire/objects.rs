@@ -28,14 +28,17 @@ enums! {
         2 => Digests(span),
         3 => HintedPartitions,
         4 => Roots,
+        5 => Elements(key, from),
     }
     Answer {
         1 => Listing(listing),
         2 => Partitions(roots: AtMost<PARTITIONS_MAX>),
+        3 => Elements(part, next),
     }
     Listed {
         0 => Digest(digest),
         1 => Object(object),
+        2 => Whole(digest, object),
     }
 }
 

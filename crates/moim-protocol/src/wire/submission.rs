@@ -15,10 +15,6 @@ use super::outcome;
 use crate::api::{Action, Outcome, Request};
 use crate::consensus::{Answer, Reply, RequestKey, Route, Submission};
 use crate::consistent::{Change, ChangeKind, Changes, Operation, Precondition, Watch};
-use crate::objects::{Delta, KeyState, Objects};
-
-/// The tag of the operation that asks for a delta, and of its reply.
-const DELTA: u8 = 8;
 
 enums! {
     Operation {
@@ -26,7 +22,7 @@ enums! {
         1 => WriteIf { value } as { value, condition: Precondition::Exists },
         2 => WriteIf { versions, value } as { value, condition: Precondition::Version(versions) },
         3 => Changes(watch),
-        DELTA => Delta(after),
+        8 => Delta(after),
     }
     Answer {
         0 => Done(time, reply),
@@ -43,19 +39,12 @@ enums! {
         2 => Deleted,
         3 => Expired,
     }
-    KeyState {
-        0 => Deleted,
-        1 => Object(object),
-        2 => Omitted,
-        3 => Paged(digest),
-    }
 }
 
 structs! {
     Watch { after, is_prefix, wait_ms };
     Changes { position, changes };
     Change { stamp, key, kind };
-    Delta { position, has_more, keys };
 }
 
 hand_written! {
@@ -133,13 +122,6 @@ fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
             out.push(0);
             changes.put(out);
         }
-        Reply::Outcome(Outcome::Objects(objects)) => {
-            let Objects::Delta(delta) = &**objects else {
-                unreachable!("a coordinator reads chunks and surveys itself")
-            };
-            out.push(DELTA);
-            delta.put(out);
-        }
         Reply::Outcome(other) => {
             out.push(1);
             outcome::put(out, other);
@@ -162,10 +144,6 @@ fn reply(reader: &mut Reader) -> Result<Reply, DecodeError> {
         1 => Reply::Outcome(outcome::take(reader)?),
         2 => Reply::Object(Field::take(reader, "object")?, reader.varint("time")?),
         3 => Reply::Current(Field::take(reader, "leader")?),
-        DELTA => {
-            let delta = Field::take(reader, "delta")?;
-            Reply::Outcome(Outcome::Objects(Box::new(Objects::Delta(delta))))
-        }
         _ => return Err(DecodeError::Invalid("reply")),
     })
 }

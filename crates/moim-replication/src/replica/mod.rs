@@ -50,6 +50,7 @@ mod loads;
 mod objects;
 mod orphans;
 mod passing_on;
+mod pinned;
 mod recent;
 mod refusal;
 mod region_queues;

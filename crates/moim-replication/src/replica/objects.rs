@@ -4,13 +4,14 @@
 //! same hash, because the next chunk starts at a hash.
 
 use bytes::Bytes;
+use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::{Cell, Place};
 use moim_core::ring::Partition;
 use moim_protocol::api::{ListedPage, ReadId, ReplicaError};
 use moim_protocol::keyspace;
-use moim_protocol::message::{Message, OverviewMessage, clamp_limit};
-use moim_protocol::objects::{Answer, Listed, Listing, Part, Question, Span};
+use moim_protocol::message::{Message, OpId, OverviewMessage, clamp_limit};
+use moim_protocol::objects::{Answer, Listed, Listing, Part, Question, Span, end_of_hash};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::summary::{Form, Summary};
 use moim_protocol::target::Asker;
@@ -53,7 +54,7 @@ impl Replica {
             Ok(Some(answer)) => Ok(answer),
             Err(why) => Err(why),
         };
-        reply(asker, result, state);
+        reply((asker.node, asker.op), result, state);
     }
 
     /// Returns the answer, unless it has to wait for the disk.
@@ -90,16 +91,18 @@ impl Replica {
                 return Ok(Some(Answer::Partitions(roots.collect())));
             }
             Part::Hints(span) => {
-                let (from, to) = range_of(place, span);
+                let (from, to) = span.range(place);
                 let Some(first_hint) = self.hints.first_between(&from, &to) else {
                     return Ok(Some(Answer::Listing(Listing::default())));
                 };
                 ((first_hint, to), span.limit)
             }
             Part::Objects(span) | Part::Digests(span) if serves(first) => {
-                (range_of(place, span), span.limit)
+                (span.range(place), span.limit)
             }
-            Part::Objects(_) | Part::Digests(_) => return Err(ReplicaError::NotReady),
+            Part::Objects(_) | Part::Digests(_) | Part::Elements(..) => {
+                return Err(ReplicaError::NotReady);
+            }
         };
         if !state.may_list() {
             return Err(ReplicaError::Overloaded);
@@ -138,7 +141,7 @@ impl Replica {
         let (asker, Place { partition, namespace }) = (listing.asker, listing.place);
         let Ok(chunk) = chunk else {
             state.stats.disk_reads_failed += 1;
-            return reply(asker, Err(ReplicaError::Disk), state);
+            return reply((asker.node, asker.op), Err(ReplicaError::Disk), state);
         };
         if asker.until_mono_ms <= state.now.mono_ms {
             state.stats.expired += 1;
@@ -146,7 +149,7 @@ impl Replica {
         }
         // The partition may have been dropped while it was read.
         if !state.placement.is_known_at(listing.record, partition) {
-            return reply(asker, Err(ReplicaError::NotReady), state);
+            return reply((asker.node, asker.op), Err(ReplicaError::NotReady), state);
         }
         let last_key = chunk.entries.last().filter(|_| chunk.more).map(|(key, _)| key.clone());
         listing.entries.extend(chunk.entries);
@@ -162,7 +165,7 @@ impl Replica {
             listing.complete_below = Some(hash);
         }
         let result = self.answer_of(listing, state);
-        reply(asker, result.map(Answer::Listing), state);
+        reply((asker.node, asker.op), result.map(Answer::Listing), state);
     }
 
     fn answer_of(
@@ -211,23 +214,15 @@ fn listed(part: &Part, key: &Bytes, encoded: Bytes, state: &NodeState) -> Option
     Some(Listed::Object(current(stored.header.large().is_some()).unwrap_or(stored).encoded))
 }
 
-fn reply(asker: Asker, result: Result<Answer, ReplicaError>, state: &mut NodeState) {
-    let reply = OverviewMessage::ObjectsReply { op: asker.op, result: Box::new(result) };
-    state.send_plain(asker.node, Message::Overview(reply));
+pub(super) fn reply(
+    (node, op): (NodeId, OpId),
+    result: Result<Answer, ReplicaError>,
+    state: &mut NodeState,
+) {
+    let reply = OverviewMessage::ObjectsReply { op, result: Box::new(result) };
+    state.send_plain(node, Message::Overview(reply));
 }
 
-fn without_root(partition: Partition) -> (Partition, Cell) {
+pub(super) fn without_root(partition: Partition) -> (Partition, Cell) {
     (partition, Cell::default())
-}
-
-/// The start and the exclusive end of the persisted keys that a listing reads.
-fn range_of(place: Place, span: &Span) -> (Bytes, Bytes) {
-    let (from, _) = keyspace::data_range(place.partition, place.namespace, span.from_hash);
-    (from, end_of_hash(place, span.only.last().copied().unwrap_or(u32::MAX)))
-}
-
-/// The exclusive end of the persisted keys with this hash.
-fn end_of_hash(place: Place, hash: u32) -> Bytes {
-    let range = |hash| keyspace::data_range(place.partition, place.namespace, hash);
-    hash.checked_add(1).map_or_else(|| range(0).1, |next| range(next).0)
 }

@@ -24,6 +24,7 @@ struct Given<'a> {
     prefixes: Vec<&'a [u8]>,
     skips_own_writes: bool,
     knows_deadlines: bool,
+    only: Option<moim_core::NamespaceId>,
     redirect: Option<u64>,
 }
 
@@ -38,6 +39,10 @@ impl<'a> Given<'a> {
                 b"OPTOUT" => given.modes.push(Mode::OptOut),
                 b"NOLOOP" => given.skips_own_writes = true,
                 b"OWNEXPIRY" => given.knows_deadlines = true,
+                b"ONEDB" => {
+                    given.only =
+                        Some(call.connection.routing.origin_of(call.connection.namespace()));
+                }
                 b"PREFIX" => given.prefixes.push(call.get(value_at()?)),
                 b"REDIRECT" => {
                     if given.redirect.replace(call.integer(value_at()?)?.cast_unsigned()).is_some()
@@ -120,12 +125,13 @@ impl<'a> Given<'a> {
             prefixes,
             skips_own_writes: self.skips_own_writes,
             knows_deadlines: self.knows_deadlines,
+            only: self.only,
             redirect: self.redirect,
         })
     }
 }
 
-/// `CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix…] [BCAST] [OPTIN] [OPTOUT] [NOLOOP] [OWNEXPIRY]`.
+/// `CLIENT TRACKING ON | OFF [REDIRECT id] [PREFIX prefix…] [BCAST] [OPTIN] [OPTOUT] [NOLOOP] [OWNEXPIRY] [ONEDB]`.
 pub(super) fn tracking(call: &Call<'_>) -> Decided {
     let (given, connection) = (Given::parse(call)?, Rc::clone(call.connection));
     if call.is(2, "OFF") {

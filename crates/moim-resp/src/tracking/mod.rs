@@ -78,17 +78,13 @@ impl RedisServer {
                     self.on_notice(notice);
                 }
             }
-            TrackingEvent::Missed => self.invalidate_own_clients(),
+            TrackingEvent::Missed => self.invalidate_clients_with(|_| true),
             TrackingEvent::Redirection(from, message) => self.on_redirection(from, message),
         }
     }
 
-    /// Tells the tracking clients of this node to drop everything.
-    pub(crate) fn invalidate_own_clients(&self) {
-        self.invalidate_clients_with(|_| true);
-    }
-
-    fn invalidate_clients_with(&self, is_chosen: fn(&Options) -> bool) {
+    /// Tells the chosen tracking clients of this node to drop everything.
+    pub(crate) fn invalidate_clients_with(&self, is_chosen: impl Fn(&Options) -> bool) {
         for connection in
             self.tracking.clients.borrow().iter().filter_map(|&id| self.connection(id))
         {

@@ -36,6 +36,8 @@ pub(crate) struct Options {
     pub(crate) skips_own_writes: bool,
     /// `OWNEXPIRY`: the client expires its copies by itself.
     pub(crate) knows_deadlines: bool,
+    /// `ONEDB`: the origin of the only namespace whose keys the client caches.
+    pub(crate) only: Option<moim_core::NamespaceId>,
     /// The id of the connection that receives the invalidations.
     pub(crate) redirect: Option<u64>,
 }

@@ -66,6 +66,7 @@ impl Barrier {
                 self.buckets[bucket(*family, key)].max(ranges)
             }
             Read::List { .. } | Read::Summaries(..) => self.last,
+            Read::Pin(_) => BatchId::default(),
         }
     }
 }

@@ -24,9 +24,10 @@ use std::time::{Duration, Instant};
 
 use moim_protocol::Input;
 use moim_protocol::api::BatchId;
+use moim_protocol::cut::View;
 use moim_protocol::group_commit::{Pacing, Saturation, has_vote};
 use moim_storage::{Batch, Durability, Engine, StorageError, Write};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::{error, info, warn};
 
 use super::group::{batch_bytes, free, is_vital};
@@ -86,6 +87,8 @@ struct CommitState {
 #[derive(Default)]
 struct PendingBatches {
     batches: VecDeque<(BatchId, Batch)>,
+    /// The views that are filled after these batches, and before the next ones.
+    pins: VecDeque<(BatchId, View)>,
     /// Set while the thread sleeps.
     awaited: Option<Awaited>,
     /// Whether enough bytes are unsynced to start a background sync.
@@ -165,6 +168,16 @@ impl Committer {
         }
     }
 
+    /// Fills a view when `batch` is applied. That must be the last batch so far.
+    pub(super) fn pin(&mut self, batch: BatchId, view: View) {
+        self.flush();
+        let mut queue = self.shared.queue.lock();
+        queue.pins.push_back((batch, view));
+        queue.awaited = None;
+        drop(queue);
+        self.shared.arrived.notify_one();
+    }
+
     /// Reads see every batch up to this one.
     pub(super) fn applied(&self) -> BatchId {
         BatchId(self.shared.applied.load(Ordering::Acquire))
@@ -238,10 +251,20 @@ impl CommitState {
     }
 
     /// Waits for the next group, and returns it with the id of its last batch and whether it is full.
-    /// Returns `None` if no more will come.
-    fn next_group(&self) -> Option<(BatchId, Vec<Batch>, bool)> {
+    /// Returns `None` if no more will come. The pins that are due before that group are taken first.
+    fn next_group(&self, engine: &dyn Engine) -> Option<(BatchId, Vec<Batch>, bool)> {
         let mut queue = self.queue.lock();
-        while queue.batches.is_empty() {
+        loop {
+            let next = queue.batches.front().map(|it| it.0);
+            if let Some((_, view)) =
+                queue.pins.pop_front_if(|it| next.is_none_or(|next| next > it.0))
+            {
+                MutexGuard::unlocked(&mut queue, || view.fill(engine.pin()));
+                continue;
+            }
+            if next.is_some() {
+                break;
+            }
             if queue.closing {
                 return None;
             }
@@ -251,7 +274,9 @@ impl CommitState {
         let (mut last, mut group, mut bytes) = (BatchId::default(), Vec::new(), 0);
         while let Some((id, batch)) = queue.batches.pop_front() {
             bytes += batch_bytes(&batch);
-            let is_full = group.len() == GROUP_BATCHES_MAX || bytes > GROUP_BYTES_MAX;
+            let is_after_pin = queue.pins.front().is_some_and(|it| id > it.0);
+            let is_full =
+                group.len() == GROUP_BATCHES_MAX || bytes > GROUP_BYTES_MAX || is_after_pin;
             if is_full && !group.is_empty() {
                 queue.batches.push_front((id, batch));
                 break;
@@ -286,7 +311,7 @@ impl CommitWorker {
     fn run(&self) {
         let _guard = PanicGuard(self);
         let (mut last_begun, mut pacing) = (Instant::now(), Pacing::default());
-        while let Some((last, mut group, is_full)) = self.shared.next_group() {
+        while let Some((last, mut group, is_full)) = self.shared.next_group(&*self.engine) {
             let begun = Instant::now();
             self.observers.injected_latency.before_commit();
             let mut applied = self.apply(&mut group);

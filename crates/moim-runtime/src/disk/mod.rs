@@ -36,6 +36,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_protocol::Input;
 use moim_protocol::api::{BatchId, ReadId};
+use moim_protocol::cut::PinWork;
 use moim_protocol::summary::SummaryRead;
 use moim_storage::{Batch, Durability, Engine, Family};
 
@@ -204,6 +205,22 @@ impl Disk {
     /// Reads a page of summaries; answers [`Input::Listed`].
     pub(crate) fn list_summaries(&mut self, id: ReadId, read: SummaryRead) {
         self.read(Read::Summaries(id, read));
+    }
+
+    /// Takes, reads or drops a pin.
+    pub(crate) fn pin(&mut self, work: PinWork) {
+        match (work, &mut self.threads) {
+            (PinWork::Take(batch, view), Some(threads)) => threads.committer.pin(batch, view),
+            (PinWork::Take(_, view), None) => view.fill(self.engine.pin()),
+            (PinWork::Read(read), _) => self.read(Read::Pin(Box::new(read))),
+            (PinWork::Drop(view), Some(_)) => {
+                // If no thread can be started, the view is dropped here.
+                drop(
+                    std::thread::Builder::new().name("moim-unpin".into()).spawn(move || drop(view)),
+                );
+            }
+            (PinWork::Drop(_), None) => {}
+        }
     }
 
     /// Takes note of how many connections a turn had something of.

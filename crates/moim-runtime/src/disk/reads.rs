@@ -36,6 +36,7 @@ pub(super) enum Read {
     Load(Load),
     List { id: ReadId, family: Family, from: Bytes, to: Bytes, limit: usize },
     Summaries(ReadId, SummaryRead),
+    Pin(Box<moim_protocol::cut::PinRead>),
 }
 
 /// A read of one key.
@@ -121,7 +122,7 @@ impl Reads {
 fn begin(read: Read, loads: &mut Vec<Load>, readers: &Readers) {
     match read {
         Read::Load(load) => loads.push(load),
-        list @ (Read::List { .. } | Read::Summaries(..)) => readers.push(list),
+        list @ (Read::List { .. } | Read::Summaries(..) | Read::Pin(_)) => readers.push(list),
     }
 }
 
@@ -174,6 +175,7 @@ impl Read {
             Self::Load(Load { id, family, key }) => {
                 Input::Loaded(*id, engine.get(*family, key).map_err(told))
             }
+            Self::Pin(read) => read.run(),
             Self::Summaries(id, read) => Input::Listed(*id, read.run(engine).map_err(told)),
             Self::List { id, family, from, to, limit } => {
                 Input::Listed(*id, page(engine, *family, from, to, *limit).map_err(told))

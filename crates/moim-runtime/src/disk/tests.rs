@@ -75,7 +75,7 @@ impl Engine for SlowEngine {
         self.inner.sync()
     }
 
-    fn snapshot(&self) -> Box<dyn Snapshot + '_> {
+    fn snapshot(&self) -> Box<dyn Snapshot> {
         self.inner.snapshot()
     }
 

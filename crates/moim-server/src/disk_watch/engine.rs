@@ -120,8 +120,12 @@ impl Engine for WatchedEngine {
         self.inner.due(rule, range, now_ms, limit)
     }
 
-    fn snapshot(&self) -> Box<dyn Snapshot + '_> {
+    fn snapshot(&self) -> Box<dyn Snapshot> {
         self.inner.snapshot()
+    }
+
+    fn pin(&self) -> Box<dyn Snapshot> {
+        self.inner.pin()
     }
 
     fn drop_range(&self, family: Family, range: Range<&[u8]>) -> Result<(), StorageError> {

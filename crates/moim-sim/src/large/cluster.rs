@@ -429,6 +429,7 @@ impl Cluster {
             },
             #[cfg(test)]
             Effect::Channels(event) => self.channel_events.push(*event),
+            Effect::Pin(_) => unreachable!("nobody takes a cut"),
             Effect::Halted(reason) => panic!("node {index} has halted: {reason}"),
             _ => {}
         }

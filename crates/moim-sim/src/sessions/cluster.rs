@@ -281,6 +281,7 @@ impl Cluster {
             | Effect::Introduced(_)
             | Effect::Learned(_)
             | Effect::Adopted(_)
+            | Effect::Pin(_)
             | Effect::Warning(_)
             | Effect::Halted(_) => {}
         }

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use moim_node::Node;
 use moim_protocol::api::{ListedPage, ReadId};
+use moim_protocol::cut::PinWork;
 use moim_protocol::membership::Hello;
 use moim_protocol::message::fence::FenceMessage;
 use moim_protocol::message::wide::WideMessage;
@@ -144,6 +145,13 @@ impl World {
                 let page = self.servers[node].disk.list_summaries(&read);
                 self.plan_page(node, id, (Family::Data, &read.from), page);
             }
+            Effect::Pin(work) => match *work {
+                PinWork::Take(_, view) => view.fill(self.servers[node].disk.snapshot()),
+                PinWork::Read(read) => {
+                    self.plan_disk_read(node, self.servers[node].list_slow_us, read.run());
+                }
+                PinWork::Drop(_) => {}
+            },
             Effect::Send(to, message) => self.send(node, to, message),
             Effect::Reply(id, outcome) if Routers::has_sent(id) => {
                 self.reply_to_router(node, id, outcome);

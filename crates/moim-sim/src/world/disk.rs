@@ -9,7 +9,8 @@ use bytes::Bytes;
 use moim_protocol::api::{BatchId, ListedPage};
 use moim_protocol::keyspace;
 use moim_protocol::summary::SummaryRead;
-use moim_storage::{Batch, Family, Reclaim, Write};
+use moim_storage::memory::MemoryEngine;
+use moim_storage::{Batch, Durability, Engine as _, Family, Reclaim, Snapshot, Write};
 
 use super::logged::Logged;
 use super::pages::DiskPages;
@@ -145,6 +146,17 @@ impl Disk {
     pub(crate) fn all(&self, family: Family) -> impl Iterator<Item = (Bytes, Bytes)> {
         let of_family = self.applied.iter().filter(move |((held, _), _)| *held == family);
         of_family.map(|((_, key), value)| (key.clone(), value.clone()))
+    }
+
+    /// A view of the objects and hints that later batches do not change.
+    pub(crate) fn snapshot(&self) -> Box<dyn Snapshot> {
+        let puts = |family| {
+            self.all(family).map(|(key, value)| Write::Put { family, key, value }).collect()
+        };
+        let copy = MemoryEngine::new(None);
+        copy.apply(&[Family::Data, Family::Hints].map(puts), Durability::Written)
+            .expect("memory does not fail");
+        copy.snapshot()
     }
 
     /// The promises and votes of fenced steps.

@@ -62,6 +62,18 @@ impl NodeState {
         self.store.locks.parts.all().filter(|(id, _)| self.locking_part(id).is_some())
     }
 
+    /// Whether this replica may still get writes of a wide step in such a namespace.
+    pub fn awaits_wide_step(&self, is_such: impl Fn(NamespaceId) -> bool) -> bool {
+        let locks = &self.store.locks;
+        let held = locks.tables().filter(|(place, .., table)| {
+            self.placement.owns_place(*place)
+                && table.0.iter().any(|it| it.state == crate::locks::State::Held)
+        });
+        let parts =
+            self.locking_parts().map(|(id, _)| id.0).chain(locks.parts.guarded_namespaces());
+        held.map(|(place, ..)| place.namespace).chain(parts).any(is_such)
+    }
+
     /// The parts that lock a key.
     pub fn parts_locking(
         &self,

@@ -208,6 +208,7 @@ pub struct NodeState {
     pub heat: Heat,
     pub limits: limits::Limits,
     prefetcher: Prefetcher,
+    pub pins: crate::pins::Pins,
     /// The page reads in progress.
     listings: BTreeSet<ReadId>,
     /// The same for the pages of keys that clients list.
@@ -299,6 +300,7 @@ impl NodeState {
             heat: Heat::default(),
             limits: limits::Limits::default(),
             prefetcher: Prefetcher::default(),
+            pins: crate::pins::Pins::default(),
             listings: BTreeSet::new(),
             key_pages: BTreeSet::new(),
             unpaid_scan_bytes: 0,
@@ -481,10 +483,16 @@ impl NodeState {
 
     /// Starts reading a page of data.
     pub fn list(&mut self, (from, to): (Bytes, Bytes), limit: usize) -> ReadId {
+        let id = self.begin_listing();
+        self.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
+        id
+    }
+
+    /// Counts a page read as in progress, and returns its id.
+    pub fn begin_listing(&mut self) -> ReadId {
         let id = self.store.next_read();
         let is_new = self.listings.insert(id);
         assert!(is_new, "a read id was used twice");
-        self.effects.push(Effect::List { id, family: Family::Data, from, to, limit });
         id
     }
 

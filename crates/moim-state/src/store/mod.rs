@@ -21,7 +21,6 @@ mod observed;
 mod paged;
 mod shared_cache;
 mod sizes;
-mod snapshots;
 mod votes;
 mod writes;
 
@@ -153,7 +152,6 @@ pub struct Store {
     /// The memory that the logs of consistent groups take. It counts towards `bytes_max`.
     pub log_bytes: u64,
     logged: logged::Logged,
-    snapshots: snapshots::Snapshots,
     borrowers: Vec<votes::Borrower>,
     pub observed: Observed,
     pub locks: crate::locks::LockIndex,
@@ -211,7 +209,6 @@ impl Store {
             postponed_evictions: 0,
             log_bytes: 0,
             logged: logged::Logged::default(),
-            snapshots: snapshots::Snapshots::default(),
             borrowers: Vec::new(),
             observed: Observed::default(),
             locks: crate::locks::LockIndex::default(),

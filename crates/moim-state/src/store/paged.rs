@@ -44,7 +44,6 @@ impl Store {
         for key in self.write_pages(|pages, writes| pages.tidy(mono_ms, writes)) {
             self.large.forget(&key);
         }
-        self.release_snapshots(mono_ms);
         self.large.evict_pages(mono_ms);
     }
 

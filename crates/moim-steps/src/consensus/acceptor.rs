@@ -168,7 +168,6 @@ impl Group {
         if cx.state.store.allow_delay(writes_before, until_ms) {
             cx.state.timers.set(until_ms, Timer::Updates);
         }
-        cx.state.store.take_snapshots(self.place, entry);
         self.notify_watchers(entry, cx);
     }
 

@@ -93,6 +93,27 @@ impl Consensus {
         owned.filter_map(root).collect()
     }
 
+    /// Whether an entry may be chosen in such a namespace that this node has not applied.
+    pub fn has_open_entry(&self, is_such: impl Fn(NamespaceId) -> bool) -> bool {
+        let is_open = |group: &Group| group.is_witness() && group.hard.accepted.is_some();
+        self.groups.values().any(|group| is_open(group) && is_such(group.place.namespace))
+    }
+
+    /// The position and the number of keys of each group that this node has all entries of. Returns `None` if that is unknown.
+    pub fn positions(
+        &self,
+        state: &NodeState,
+    ) -> Option<impl Iterator<Item = (Place, Option<Cell>)>> {
+        let position = |group: &Group| {
+            let applied = group.hard.applied;
+            let cell = Cell { sum: applied.time.as_u64(), count: applied.visible_keys() };
+            (group.place, group.is_witness().then_some(cell))
+        };
+        let is_known =
+            !self.ownership.is_used() || (self.may_count(state) && self.ownership.is_loaded());
+        is_known.then(|| self.groups.values().map(move |it| position(it)))
+    }
+
     /// Whether any of a namespace's groups has keys on this node. The Merkle trees do not count them.
     pub fn holds_keys_of(&self, namespace: NamespaceId, state: &NodeState) -> bool {
         let mut groups = self.groups.values().filter(|group| group.place.namespace == namespace);

@@ -177,8 +177,8 @@ impl Delivery {
             Action::Inspect => self.quorums.begin_inspect(job, state),
             Action::Keys(range) => self.quorums.begin_listing(job, *range, state),
             Action::Count { from } => self.quorums.begin_counting(job, from, state),
-            Action::Objects { query, allow_incomplete } => {
-                self.quorums.begin_objects(job, query, allow_incomplete, state);
+            Action::Objects { query, cut, allow_incomplete } => {
+                self.quorums.begin_objects(job, (query, cut), allow_incomplete, state);
             }
             Action::Heat => self.quorums.begin_heat(job.origin, None, state),
             Action::Consistent(_) => {

@@ -16,7 +16,6 @@ use moim_protocol::api::{
 use moim_protocol::consensus::{Answer, ConsensusMessage, Reply, Route, Submission};
 use moim_protocol::consistent::Token;
 use moim_protocol::message::{Message, OpId};
-use moim_protocol::objects::Objects;
 use moim_protocol::rule::{Rule, Safeguard};
 use moim_protocol::stored::StoredObject;
 use moim_replication::quorums::{Job, Quorums};
@@ -364,6 +363,16 @@ impl Delivery {
         self.attempt(op, state);
     }
 
+    /// Whether a write in such a namespace waits for the leader of its consistent group.
+    pub fn has_submitted_write(&self, is_such: impl Fn(moim_core::NamespaceId) -> bool) -> bool {
+        let waits = |it: &Operation| {
+            let Operation::Submission(op) = it else { return false };
+            let request = op.submission.request.as_ref();
+            request.is_some_and(|it| is_such(it.namespace) && !it.action.is_read())
+        };
+        !self.operations.ids_where(waits).is_empty()
+    }
+
     fn conclude(
         &mut self,
         mut op: Box<SubmissionOp>,
@@ -383,14 +392,7 @@ impl Delivery {
             (Reply::Current(_), _) | (_, Purpose::Listing(_)) => {
                 return self.reject_reply(op, state);
             }
-            (Reply::Outcome(outcome), _) => {
-                if let Outcome::Objects(objects) = &outcome
-                    && let Objects::Delta(delta) = &**objects
-                {
-                    state.store.keep_snapshots(op.submission.place, delta, state.now.mono_ms);
-                }
-                outcome
-            }
+            (Reply::Outcome(outcome), _) => outcome,
             (Reply::Object(encoded, now_ms), purpose) => {
                 let Ok(stored) = encoded.map(StoredObject::decode).transpose() else {
                     return self.reject_reply(op, state);

@@ -130,6 +130,12 @@ impl Barrier {
 }
 
 impl Fence {
+    /// Whether this owner may lack the writes of a step that it has voted for, in such a namespace.
+    pub fn has_open_vote_in(&self, is_such: impl Fn(NamespaceId) -> bool) -> bool {
+        let is_open = |it: &FencedGroup| it.open_vote().is_some() || it.repairs().next().is_some();
+        self.busy_groups().any(|group| is_such(group.id.namespace) && is_open(group))
+    }
+
     /// Returns a peer's message unless it is a question that must wait.
     pub fn pass_barrier(
         &mut self,

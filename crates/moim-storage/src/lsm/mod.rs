@@ -20,8 +20,8 @@
 //!   full flushes it, and the engine is deterministic.
 //!
 //! A snapshot keeps a reference to the active table, and the next write copies the table's structure (but not its
-//! values). Taking a snapshot is thus free, but writing while it exists is expensive. Scans need no snapshot. The
-//! engine does not limit how long a snapshot lives.
+//! values). Taking a snapshot is thus free, but writing while it exists is expensive. Scans need no snapshot.
+//! A pin first freezes the active table, which avoids that copy unless a flush is running.
 
 mod clean;
 mod directory;
@@ -40,7 +40,7 @@ mod tests;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
@@ -102,6 +102,8 @@ struct Writer<F: Files> {
 struct Memtables {
     active: Arc<Memtable>,
     frozen: Option<Arc<Memtable>>,
+    /// The tables that pins hold, each with its size.
+    pinned: Vec<(Weak<Memtable>, usize)>,
 }
 
 impl Memtables {
@@ -159,7 +161,11 @@ impl<F: Files, T: Tables> LsmEngine<F, T> {
             excerpts: OnceLock::new(),
             writer: Mutex::new(Writer { log, flushing: Flushing::default() }),
             turned: Condvar::new(),
-            memtables: RwLock::new(Memtables { active: Arc::new(active), frozen: None }),
+            memtables: RwLock::new(Memtables {
+                active: Arc::new(active),
+                frozen: None,
+                pinned: Vec::new(),
+            }),
             tables,
             taken: Taken::default(),
             changing: Mutex::default(),
@@ -391,9 +397,18 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
         self.inner.counted(self.inner.sync())
     }
 
-    fn snapshot(&self) -> Box<dyn Snapshot + '_> {
+    fn snapshot(&self) -> Box<dyn Snapshot> {
         let memtables = self.inner.memtables.read();
         let layers = memtables.layers().map(Arc::clone).collect();
+        Box::new(EngineView::new(layers, self.inner.tables.snapshot()))
+    }
+
+    fn pin(&self) -> Box<dyn Snapshot> {
+        self.inner.freeze(&mut self.inner.writer.lock(), flush::Stay::Brief);
+        let mut memtables = self.inner.memtables.write();
+        let layers: Vec<_> = memtables.layers().map(Arc::clone).collect();
+        memtables.pinned.retain(|(table, _)| table.strong_count() > 0);
+        memtables.pinned.extend(layers.iter().map(|it| (Arc::downgrade(it), it.bytes())));
         Box::new(EngineView::new(layers, self.inner.tables.snapshot()))
     }
 
@@ -454,7 +469,13 @@ impl<F: Files, T: Tables> Engine for LsmEngine<F, T> {
     fn memory_bytes(&self) -> u64 {
         let memtables = self.inner.memtables.read();
         let own: usize = memtables.layers().map(|table| table.bytes()).sum();
-        own as u64 + self.inner.tables.memory_bytes()
+        let is_retired = |table: &Weak<Memtable>| {
+            table.strong_count() > 0
+                && memtables.layers().all(|it| Arc::as_ptr(it) != table.as_ptr())
+        };
+        let pinned: usize =
+            memtables.pinned.iter().filter(|it| is_retired(&it.0)).map(|it| it.1).sum();
+        (own + pinned) as u64 + self.inner.tables.memory_bytes()
     }
 
     fn shared_bytes(&self) -> u64 {

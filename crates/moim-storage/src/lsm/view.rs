@@ -10,19 +10,19 @@ use crate::memtable::Memtable;
 use crate::{Family, Gaps, Page, PageLimit, Snapshot, StorageError};
 
 /// The engine at one moment.
-pub(super) struct EngineView<'engine> {
+pub(super) struct EngineView {
     /// Newest first.
     layers: Vec<Arc<Memtable>>,
-    tables: Box<dyn Snapshot + 'engine>,
+    tables: Box<dyn Snapshot>,
 }
 
-impl<'engine> EngineView<'engine> {
-    pub(super) fn new(layers: Vec<Arc<Memtable>>, tables: Box<dyn Snapshot + 'engine>) -> Self {
+impl EngineView {
+    pub(super) fn new(layers: Vec<Arc<Memtable>>, tables: Box<dyn Snapshot>) -> Self {
         Self { layers, tables }
     }
 }
 
-impl Snapshot for EngineView<'_> {
+impl Snapshot for EngineView {
     fn scan(
         &self,
         family: Family,

@@ -178,7 +178,7 @@ impl<F: Files + 'static> Engine for TableEngine<F> {
         Ok(())
     }
 
-    fn snapshot(&self) -> Box<dyn Snapshot + '_> {
+    fn snapshot(&self) -> Box<dyn Snapshot> {
         Box::new(TablesView(self.store.version()))
     }
 

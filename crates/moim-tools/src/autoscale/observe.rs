@@ -160,7 +160,8 @@ impl Observer {
 
     /// Queries each server once, however many nodes it runs.
     fn ask_all(&self, nodes: &Nodes) -> BTreeMap<String, Option<Answer>> {
-        let all: BTreeSet<_> = nodes.nodes.iter().map(|it| it.addresses.http.as_str()).collect();
+        let trusted = nodes.nodes.iter().filter(|it| self.node.client().may_log_in_at(it));
+        let all: BTreeSet<_> = trusted.map(|it| it.addresses.http.as_str()).collect();
         let all: Vec<&str> = all.into_iter().collect();
         let mut answers = BTreeMap::new();
         for some in all.chunks(AT_ONCE) {

@@ -111,6 +111,15 @@ impl Node {
             .with_tls(self.client.tls().cloned())
     }
 
+    /// A member at its advertised address. It gets the password only if that is safe.
+    pub(crate) fn member(&self, member: &moim_api::document::Node, patience: Duration) -> Self {
+        let address = member.addresses.http.clone();
+        if self.client.may_log_in_at(member) {
+            return self.beside(address, patience);
+        }
+        Self { client: Client::new(address, None, patience), json: false }
+    }
+
     /// Another node of the same cluster, asked in the same way.
     pub(crate) fn like(&self, address: String) -> Self {
         self.like_within(address, REQUEST_PATIENCE)

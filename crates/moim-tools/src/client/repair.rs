@@ -69,8 +69,8 @@ impl Repair {
         let others = if self.here { Vec::new() } else { Self::others(&node)? };
         let nodes = 1 + others.len();
         let mut running = vec![self.begin(node, None)?];
-        for (address, shard) in others {
-            let other = running[0].node.beside(address.clone(), TIMEOUT);
+        for (other, shard) in others {
+            let address = other.address().to_owned();
             match self.begin(other, shard) {
                 Ok(begun) => running.push(begun),
                 Err(trouble) => print::note(&format!("{address}: {trouble}")),
@@ -114,12 +114,12 @@ impl Repair {
 
     /// Returns the HTTP addresses of all other nodes, with a node's id if its server has several
     /// shards. Unreachable nodes are included, so that the user learns that they were not repaired.
-    fn others(node: &Node) -> Result<Vec<(String, Option<String>)>, Trouble> {
+    fn others(node: &Node) -> Result<Vec<(Node, Option<String>)>, Trouble> {
         let Nodes { nodes } = node.get("/v1/nodes")?;
         let at = |address: &str| nodes.iter().filter(|it| it.addresses.http == address).count();
         let named = nodes.iter().filter(|it| !it.own).map(|it| {
             let several = at(&it.addresses.http) > 1;
-            (it.addresses.http.clone(), several.then(|| it.node.clone()))
+            (node.member(it, TIMEOUT), several.then(|| it.node.clone()))
         });
         Ok(named.collect())
     }

@@ -144,7 +144,9 @@ fn hints_for(member: &document::Node) -> String {
 /// Returns the members with their own reports. Each server is asked once, for all of its nodes.
 fn members(asked: &Node, own: &document::Status) -> Result<Vec<Member>, Trouble> {
     let document::Nodes { nodes } = asked.get("/v1/nodes")?;
-    let others = nodes.iter().filter(|node| shard_of(own, &node.node).is_none());
+    let others = nodes
+        .iter()
+        .filter(|node| shard_of(own, &node.node).is_none() && asked.client().may_log_in_at(node));
     let addresses: BTreeSet<_> = others.map(|node| &node.addresses.http).collect();
     let addresses: Vec<_> = addresses.into_iter().collect();
     let statuses = parallel(&addresses, |&address| {

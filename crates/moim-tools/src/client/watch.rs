@@ -72,7 +72,11 @@ impl Source {
 
     fn update_members(&mut self) {
         if let Ok(Nodes { nodes }) = self.node.get("/v1/nodes") {
-            self.members = nodes.into_iter().map(|member| member.addresses.http).collect();
+            self.members = nodes
+                .into_iter()
+                .filter(|it| self.node.client().may_log_in_at(it))
+                .map(|member| member.addresses.http)
+                .collect();
         }
     }
 

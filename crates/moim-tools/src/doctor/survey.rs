@@ -30,9 +30,15 @@ pub(super) fn take(seeds: &[Node], timeout: Duration) -> Result<Survey, Vec<(Str
 }
 
 fn survey_from(seed: &Node, first: Answer, timeout: Duration) -> Survey {
-    let servers = parallel(&Server::group(&first.nodes), |(address, nodes)| {
-        let client = seed.beside(address.clone(), timeout);
-        examine(&client, nodes, &first, timeout)
+    let servers = parallel(&Server::group(&first.nodes), |(_, nodes)| {
+        let member = nodes.iter().find(|it| seed.client().may_log_in_at(it)).unwrap_or(&nodes[0]);
+        let mut server = examine(&seed.member(member, timeout), nodes, &first, timeout);
+        if !seed.client().may_log_in_at(member)
+            && matches!(server.answer, Err(Silence::Unauthorized))
+        {
+            server.answer = Err(Silence::PasswordWithheld);
+        }
+        server
     });
     let listed: Option<document::Namespaces> = Source::get(seed, "/v1/namespaces").ok();
     Survey::new(first, seed.address(), servers, listed.map(|it| it.namespaces).unwrap_or_default())

@@ -29,7 +29,7 @@ pub(super) fn choose(place: &Place, id: Option<&str>, namespace: Option<&str>) -
                     summary.keys = saved.keys();
                     summary.without_snapshot.retain(|name| *name == saved.policy.name);
                 }
-                let exact = manifest.namespaces.iter().filter(|saved| saved.is_log_snapshot());
+                let exact = manifest.namespaces.iter().filter(|saved| saved.is_taken_snapshot());
                 snapshots.extend(exact.map(|saved| saved.policy.name.clone()));
                 candidates.push(summary);
                 (newest, damaged) = (Some(manifest), None);

@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use moim_api::client::{Client, GroupDelta, Page, PageRequest, parallel};
-use moim_api::document::{
-    Fingerprint, GroupPosition, Namespace, RecordsWritten, Restore, SavedUser,
-};
+use moim_api::client::{Client, Page, PageRequest, parallel};
+use moim_api::document::{Fingerprint, Namespace, RecordsWritten, Restore, SavedUser};
 use moim_api::record::{BATCH_BYTES, KeyRecord};
 
 use crate::{Cluster, Error, Result};
@@ -50,18 +48,12 @@ pub trait Database {
     fn batch_bytes(&self) -> usize {
         BATCH_BYTES
     }
-    /// A token that changes with each `SWAPDB` of a namespace.
-    fn last_swap(&self, _namespace: &str) -> Result<Option<String>> {
-        Ok(None)
-    }
-    /// Reads the changes of the first few of these consistent groups. Returns `None` if the cluster
-    /// cannot do that yet.
-    fn read_deltas(
-        &self,
-        namespace: &str,
-        groups: &[GroupPosition],
-        is_final: bool,
-    ) -> Result<Option<Vec<GroupDelta>>>;
+    /// The cluster's time, in Unix milliseconds.
+    fn now_ms(&self) -> u64;
+    /// Lets pages and fingerprints read one namespace, or all, as of now. Returns that time.
+    fn take_cut(&self, namespace: Option<&str>) -> Result<u64>;
+    /// Lets them read the current data again.
+    fn end_cut(&self);
     /// Replaces the keys of these records, if the restore mark has the expected position.
     fn write_records(
         &self,
@@ -105,8 +97,16 @@ impl Database for Cluster {
         self.status().upgrade.as_ref().map_or(0, |it| it.level)
     }
 
-    fn last_swap(&self, namespace: &str) -> Result<Option<String>> {
-        Ok(self.fingerprint(namespace, Some(0..0))?.last_swap)
+    fn now_ms(&self) -> u64 {
+        crate::now_ms()
+    }
+
+    fn take_cut(&self, namespace: Option<&str>) -> Result<u64> {
+        self.begin_cut(namespace)
+    }
+
+    fn end_cut(&self) {
+        self.drop_cut();
     }
 
     fn own_user(&self) -> String {
@@ -131,7 +131,9 @@ impl Database for Cluster {
 
     fn read_page(&self, namespace: &str, request: &PageRequest<'_>) -> Result<Page> {
         let usual = self.spans_data_centres().then_some(REMOTE_PAGE_BYTES);
-        let request = PageRequest { bytes: request.bytes.or(usual), ..*request };
+        let cut = self.cut();
+        let request =
+            PageRequest { bytes: request.bytes.or(usual), cut: cut.as_deref(), ..*request };
         self.retry(|client| client.read_page(namespace, &request))
     }
 
@@ -140,7 +142,9 @@ impl Database for Cluster {
             return BTreeMap::new();
         }
         let found = self.retry(|client| {
-            let ask = |name: &String| Ok((name.clone(), client.fingerprint(name, None, None)?));
+            let ask = |name: &String| {
+                Ok((name.clone(), client.fingerprint(name, None, self.cut().as_deref())?))
+            };
             let groups = namespaces.chunks(REMOTE_SURVEYS_MAX);
             groups.flat_map(|group| parallel(group, REMOTE_SURVEYS_MAX, ask)).collect()
         });
@@ -156,16 +160,9 @@ impl Database for Cluster {
     }
 
     fn fingerprint(&self, namespace: &str, partitions: Option<Range<u16>>) -> Result<Fingerprint> {
-        self.retry(|client| client.fingerprint(namespace, partitions.clone(), None))
-    }
-
-    fn read_deltas(
-        &self,
-        namespace: &str,
-        groups: &[GroupPosition],
-        is_final: bool,
-    ) -> Result<Option<Vec<GroupDelta>>> {
-        self.retry(|client| client.read_deltas(namespace, groups, is_final))
+        self.retry(|client| {
+            client.fingerprint(namespace, partitions.clone(), self.cut().as_deref())
+        })
     }
 
     fn write_records(

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::create::Observation;
 use super::data_file::Sizes;
 use super::manifest::{Scope, Segment};
 use super::place::{Folder, Place};
@@ -44,9 +43,6 @@ pub(super) struct Header {
     /// The public keys for which the files are encrypted.
     #[serde(default)]
     pub(super) recipients: Vec<String>,
-    /// The last swap of each namespace that has had one.
-    #[serde(default)]
-    pub(super) swaps: Vec<(String, String)>,
     /// The entries that this run has taken over from another run.
     #[serde(default)]
     pub(super) inherited: Vec<Entry>,
@@ -62,9 +58,6 @@ pub(super) struct Entry {
     pub(super) segment: Segment,
     /// The cursor at which the segment continues, or `None` if it is finished.
     pub(super) next: Option<String>,
-    /// The state of the range before it was read.
-    #[serde(default)]
-    pub(super) observation: Option<Observation>,
     /// A stored entry omits the files of earlier steps. This is the last file that it omits.
     #[serde(default)]
     pub(super) after_file: Option<String>,
@@ -83,7 +76,6 @@ impl Entry {
             namespace,
             segment,
             next: None,
-            observation: None,
             after_file: None,
             is_within_key: false,
             open_files: 0,
@@ -244,7 +236,7 @@ impl Steps {
                 }
                 entry.segment.files = [earlier, &entry.segment.files].concat();
             }
-            if entry.segment.files.iter().all(|file| stored.has(file)) {
+            if entry.segment.files.iter().all(|file| stored.has(file) && !file.is_patch) {
                 segments.insert(key, entry);
             }
         }

@@ -61,6 +61,9 @@ pub(super) struct SavedNamespace {
     /// Whether this is a cache of which too few owners answered. The backup still counts as complete.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_partial: bool,
+    /// Whether the keys were read without a cut, at the operator's request.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_stale: bool,
     /// The cluster's feature level. Versions before 0.8.0 omit it.
     #[serde(default)]
     pub(super) level: u8,
@@ -68,7 +71,7 @@ pub(super) struct SavedNamespace {
     pub(super) segments: Vec<Segment>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Shared {
     pub(super) scripts: Vec<Segment>,
     /// The payload of `FUNCTION DUMP`, in Base64.
@@ -82,7 +85,7 @@ pub(super) struct Segment {
     pub(super) from: u16,
     /// The first partition after the range.
     pub(super) to: u16,
-    /// The range's fingerprint, if the range did not change while it was read.
+    /// The fingerprint that describes the records, if there is one.
     pub(super) fingerprint: Option<String>,
     /// The segment has every write that at least this many nodes acknowledged.
     pub(super) complete_for_w: u8,
@@ -92,7 +95,7 @@ pub(super) struct Segment {
     /// The number of keys, if it can differ from the number of records in the files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) keys: Option<u64>,
-    /// Whether each consistent group in the range was saved at one position in its log.
+    /// Whether the range is from a cut. Before 0.8.0, it says that each consistent group is from one position in its log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_snapshot: bool,
 }
@@ -135,7 +138,7 @@ pub struct Summary {
     pub complete: bool,
     /// The backup has every earlier write that at least this many nodes acknowledged.
     pub complete_for_w: u8,
-    /// The consistent namespaces with a group that was not saved at one position in its log.
+    /// The namespaces that were read without a cut. Before 0.8.0, only consistent namespaces count.
     pub without_snapshot: Vec<String>,
     /// The public keys for which the backup is encrypted.
     pub encrypted_to: Vec<String>,
@@ -359,8 +362,8 @@ impl SavedNamespace {
         self.segments.iter().map(|segment| segment.keys.unwrap_or_else(|| records(segment))).sum()
     }
 
-    /// Whether this is a snapshot that was taken from the logs, which needs feature level 3.
-    pub(super) fn is_log_snapshot(&self) -> bool {
+    /// Whether the backup has taken a snapshot, and has not only found the keys unchanged.
+    pub(super) fn is_taken_snapshot(&self) -> bool {
         !self.lacks_snapshot() && self.segments.iter().any(|segment| segment.is_snapshot)
     }
 
@@ -368,7 +371,7 @@ impl SavedNamespace {
     pub(super) fn lacks_snapshot(&self) -> bool {
         let is_exact =
             |it: &Segment| it.is_snapshot || it.fingerprint.is_some() || it.files.is_empty();
-        self.policy.is_consistent() && !self.segments.iter().all(is_exact)
+        self.is_stale || (self.policy.is_consistent() && !self.segments.iter().all(is_exact))
     }
 }
 

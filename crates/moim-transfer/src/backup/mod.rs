@@ -1,8 +1,7 @@
 //! Backups of a running cluster.
 //!
 //! A backup is a logical copy: one record for each live key, read page by page through the HTTP
-//! API. For each key it has the last write that was acknowledged before the backup began, or a
-//! later one. A [`Place`] holds any number of backups in three folders:
+//! API. The pages come from a cut, so they show one moment. A [`Place`] holds any number of backups in three folders:
 //!
 //! | file | contents |
 //! |---|---|

@@ -5,6 +5,7 @@
 //! command waits, and then pauses between its requests for a while so that clients are served
 //! first.
 
+mod cut;
 mod hung;
 mod records;
 mod retry;
@@ -20,7 +21,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use self::retry::{Limits, Pause, Verdict};
-use crate::{Job, Result};
+use crate::{Job, Result, clock};
 
 /// The timeout of a request to a member. It is longer than the timeouts of the node itself.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
@@ -37,9 +38,11 @@ pub struct Cluster {
     /// its data centre follow.
     addresses: Vec<String>,
     spans_data_centres: bool,
-    current: Mutex<Arc<Client>>,
+    current: Arc<Mutex<Arc<Client>>>,
     pause: Mutex<Pause>,
     limits: Limits,
+    /// The cut that pages and fingerprints read.
+    cut: Mutex<Option<cut::Kept>>,
     /// Warns once that a namespace has shortened deadlines.
     ttl_warning: Once,
 }
@@ -49,19 +52,22 @@ impl Cluster {
     /// Requests to all members use the credentials and the TLS settings of `first`.
     pub fn connect(first: &Client, job: &Job) -> Result<Self> {
         let client = client_like(first, first.address(), REQUEST_TIMEOUT);
+        let asked = Instant::now();
         let status =
             client.transfer_status().map_err(|it| retry::describe(&it, client.address()))?;
+        clock::learn(status.time_ms, asked);
         let mut members = get::<Nodes>(&client, "/v1/nodes").unwrap_or_default().nodes;
         let own = members.iter().find(|it| it.own).map(|it| it.dc.clone());
         members.sort_by_key(|it| Some(&it.dc) != own.as_ref());
         let spans_data_centres = members.windows(2).any(|pair| pair[0].dc != pair[1].dc);
+        members.retain(|it| first.may_log_in_at(it));
         let mut addresses = vec![first.address().to_owned()];
         for address in members.into_iter().map(|member| member.addresses.http) {
             if !address.is_empty() && !addresses.contains(&address) {
                 addresses.push(address);
             }
         }
-        let (current, pause) = (Mutex::new(Arc::new(client)), Mutex::default());
+        let (current, pause) = (Arc::new(Mutex::new(Arc::new(client))), Mutex::default());
         let (limits, ttl_warning) = (Limits::default(), Once::new());
         Ok(Self {
             job: job.clone(),
@@ -71,6 +77,7 @@ impl Cluster {
             current,
             pause,
             limits,
+            cut: Mutex::default(),
             ttl_warning,
         })
     }
@@ -78,6 +85,14 @@ impl Cluster {
     /// The status of the first node at the time of connecting.
     pub fn status(&self) -> &Status {
         &self.status
+    }
+
+    /// Asks for the cluster's time again, because the monotonic clock drifts, and stops while a laptop sleeps.
+    pub(crate) fn renew_time(&self) -> Result<()> {
+        self.retry(|client| {
+            let asked = Instant::now();
+            client.transfer_status().map(|status| clock::learn(status.time_ms, asked))
+        })
     }
 
     /// Whether the members are in several data centres, so that requests should be few and large.

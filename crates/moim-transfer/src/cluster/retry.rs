@@ -60,6 +60,7 @@ pub(super) fn describe(error: &RequestError, address: &str) -> Error {
         RequestError::Rejected(problem) if matches!(problem.status, 429 | 502..=504 | 507) => {
             ErrorKind::Unavailable
         }
+        RequestError::Rejected(problem) if problem.status == 410 => ErrorKind::Gone,
         RequestError::Rejected(_) | RequestError::Malformed(_) => ErrorKind::Failed,
     };
     Error::new(kind, text::visible(error.to_string().as_bytes()))

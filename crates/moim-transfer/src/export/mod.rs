@@ -1,6 +1,6 @@
 //! Exports keys as JSON Lines, CSV, RDB or Parquet, or to a running Redis.
 //!
-//! An export reads the same pages as a backup, and encodes one page at a time. It writes them into a partial file that a
+//! An export reads a cut, as a backup does, and encodes one page at a time. It writes them into a partial file that a
 //! later run can continue. The file gets its final name only when it is complete.
 //!
 //! | file | contents |
@@ -21,7 +21,7 @@ mod remainder;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use moim_api::client::PageRequest;
 use moim_api::document::Fingerprint;
@@ -31,6 +31,8 @@ use serde::{Deserialize, Serialize};
 use self::output::Output;
 pub use self::rdb::{DATABASES, RDB_VERSIONS, readers_of_rdb};
 use crate::backup::Database as _;
+pub use crate::moment::Consent;
+use crate::moment::read_at_one_moment;
 use crate::pieces::{self, Visit};
 use crate::rows::{CSV_HEADER, Row, excerpt, large};
 use crate::{Cluster, Error, Job, Result};
@@ -91,15 +93,6 @@ pub struct Request {
     pub databases: BTreeMap<String, u8>,
 }
 
-/// The risks that the operator has accepted.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Consent {
-    /// The export goes on if too few nodes answer.
-    pub allows_incomplete: bool,
-    /// The export keeps the rows of an interrupted run even if keys have changed since.
-    pub allows_stale: bool,
-}
-
 /// The result of an export, including the runs that it has continued.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
@@ -156,15 +149,9 @@ struct Position {
     /// The partition and the hash of the next page in the first of them.
     cursor: (u16, u32),
     report: Report,
-    /// The fingerprints that the namespaces had before the first page. It is `None` if they may not describe the rows.
+    /// The fingerprints that describe the rows, if there are any.
     #[serde(default)]
     fingerprints: Option<BTreeMap<String, String>>,
-    /// When those fingerprints were requested, in Unix milliseconds.
-    #[serde(default)]
-    began_ms: u64,
-    /// The last swap of each namespace before the first page.
-    #[serde(default)]
-    swaps: BTreeMap<String, String>,
 }
 
 /// Exports keys to a file, or to standard output.
@@ -172,7 +159,7 @@ pub fn export(
     cluster: &Cluster,
     job: &Job,
     request: &Request,
-    to: Option<PathBuf>,
+    to: Option<&Path>,
     consent: Consent,
 ) -> Result<Report> {
     if request.format == Format::Parquet && !cfg!(feature = "full") {
@@ -180,6 +167,22 @@ pub fn export(
             "this build of moim cannot write Parquet; build it with `cargo build --release -p moim`, or export JSON Lines",
         ));
     }
+    let is_file = to.is_some_and(|path| path.is_file() || !path.exists());
+    let only = request.namespace.as_deref();
+    let output = read_at_one_moment(cluster, only, (consent, is_file), job, |cut_ms| {
+        write(cluster, job, request, to, (consent, cut_ms.is_some()))
+    })?;
+    output.finish(job)
+}
+
+/// Writes all keys and libraries, or continues an earlier run.
+fn write(
+    cluster: &Cluster,
+    job: &Job,
+    request: &Request,
+    to: Option<&Path>,
+    (consent, has_cut): (Consent, bool),
+) -> Result<Output> {
     let namespaces = if let Some(name) = &request.namespace {
         vec![name.clone()]
     } else {
@@ -187,41 +190,20 @@ pub fn export(
         all.into_iter().map(|policy| policy.name).collect()
     };
     let (id, request) = (cluster.status().cluster.clone(), request.clone());
-    let began_ms = crate::now_ms();
     // A wrong namespace is reported before a file is created.
     let values = survey(cluster, &namespaces)?;
     rdb::check_databases(&request, &values)?;
     let (libraries, stays_behind) = remainder::read(cluster, &values)?;
-    let fingerprints =
-        values.iter().map(|(name, it)| Some((name.clone(), it.fingerprint.clone()?))).collect();
-    let start = Position {
-        cluster: id,
-        request,
-        namespaces,
-        fingerprints,
-        began_ms,
-        swaps: values
-            .iter()
-            .filter_map(|(name, it)| Some((name.clone(), it.last_swap.clone()?)))
-            .collect(),
-        ..Position::default()
-    };
-    let mut output = Output::open(to, start, consent, job)?;
-    let copied = copy(cluster, job, &mut output, &values, consent.allows_incomplete);
-    // A restore may have begun meanwhile.
-    let names: Vec<String> = values.into_keys().collect();
-    let after =
-        copied.and_then(|()| survey(cluster, &names)).map_err(|error| output.suspend(error))?;
-    let swaps = &output.position().swaps;
-    if let Some((name, _)) =
-        after.iter().find(|(name, it)| it.last_swap.as_ref() != swaps.get(*name))
-    {
-        return Err(Error::failed(format!(
-            "a client ran SWAPDB on namespace '{name}', so the export mixes two databases: export to a new file"
-        )));
-    }
+    let known = |(name, it): (&String, &Fingerprint)| Some((name.clone(), it.fingerprint.clone()?));
+    let fingerprints = values.iter().map(known).collect::<Option<_>>().filter(|_| has_cut);
+    let start = Position { cluster: id, request, namespaces, fingerprints, ..Position::default() };
+    let mut output = Output::open(to.map(Path::to_owned), start, consent, job)?;
+    copy(cluster, job, &mut output, &values, consent.allows_incomplete)
+        // A restore may have begun before the cut.
+        .and_then(|()| values.keys().try_for_each(|name| reject_restore(cluster, name)))
+        .map_err(|error| output.suspend(error))?;
     append_libraries(&mut output, &libraries, stays_behind)?;
-    output.finish(job)
+    Ok(output)
 }
 
 /// Ends an RDB file with the function libraries. If the format has none, they stay behind too.
@@ -247,15 +229,18 @@ fn append_libraries(output: &mut Output, codes: &[Bytes], stays_behind: Vec<Stri
 fn survey(cluster: &Cluster, namespaces: &[String]) -> Result<BTreeMap<String, Fingerprint>> {
     let mut prefetched = cluster.prefetch_fingerprints(namespaces);
     let count = |name: &String| {
-        if let Some(backup) = cluster.retry(|client| client.restoring(name))?.backup {
-            return Err(Error::failed(format!(
-                "backup {backup} is being restored into namespace '{name}'; export it when the restore has finished"
-            )));
-        }
+        reject_restore(cluster, name)?;
         let found = prefetched.remove(name).map_or_else(|| cluster.fingerprint(name, None), Ok)?;
         Ok((name.clone(), found))
     };
     namespaces.iter().map(count).collect()
+}
+
+fn reject_restore(cluster: &Cluster, name: &str) -> Result<()> {
+    let Some(backup) = cluster.restore_mark(name)?.backup else { return Ok(()) };
+    Err(Error::failed(format!(
+        "backup {backup} is being restored into namespace '{name}'; export it when the restore has finished"
+    )))
 }
 
 /// Reads and writes the pages that are left.
@@ -287,8 +272,7 @@ fn copy(
             accepts_parts: true,
             ..PageRequest::default()
         };
-        let is_empty = |it: &Fingerprint| it.values == 0 && it.fingerprint.is_some();
-        let page = if cluster.spans_data_centres() && values.get(&namespace).is_some_and(is_empty) {
+        let page = if values.get(&namespace).is_some_and(Fingerprint::is_empty) {
             moim_api::client::Page::default()
         } else {
             cluster.read_page(&namespace, &request)?
@@ -300,11 +284,6 @@ fn copy(
         }
         let encoded = encode(&next.request, &namespace, &whole, &mut next.report)?;
         next.report.incomplete |= page.is_incomplete;
-        // If a new key is deleted again, the old fingerprint returns although the file has that key.
-        let mut versions = page.records.iter().flat_map(|record| &record.versions);
-        if page.is_incomplete || versions.any(|version| version.written_ms >= next.began_ms) {
-            next.fingerprints = None;
-        }
         next.cursor = page.next.map_or((0, 0), |cursor| (cursor.partition, cursor.hash));
         if page.next.is_none() {
             next.namespaces.remove(0);

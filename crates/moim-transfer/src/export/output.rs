@@ -254,12 +254,12 @@ fn open_partial(
     Ok(Target::File(path, file))
 }
 
-/// Opens or creates a file for writing. If `model` exists, only the users who can read `model` can read the file.
+/// Opens or creates a file for writing. Only its owner can read it, or those who can read `model` if that exists.
 fn open_like(path: &Path, model: &Path) -> io::Result<File> {
     let model = fs::metadata(model).ok();
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false);
-    let file = options.mode(if model.is_some() { 0o600 } else { 0o666 }).open(path)?;
+    let file = options.mode(0o600).open(path)?;
     if let Some(model) = model {
         let has_group = fchown(&file, None, Some(model.gid())).is_ok();
         // The owner must be able to continue the export.

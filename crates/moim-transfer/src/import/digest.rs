@@ -74,7 +74,15 @@ impl Digest {
 
     pub(super) fn finish(mut self) -> u128 {
         if let Some(stream) = &self.stream {
-            self.ordered.update(&value::encode(&Content::Stream(stream.without_entries())));
+            // Older formats lack the time at which a consumer was last active, and only `XINFO` shows it.
+            let mut rest = stream.without_entries();
+            for (group, _) in stream.groups() {
+                for (name, mut consumer) in stream.consumers(&group) {
+                    consumer.active_ms = None;
+                    rest.put_consumer(&group, &name, consumer);
+                }
+            }
+            self.ordered.update(&value::encode(&Content::Stream(rest)));
         }
         self.ordered.update(&self.unordered.to_le_bytes());
         self.ordered.digest128()

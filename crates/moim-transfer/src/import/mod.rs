@@ -69,7 +69,7 @@ fn check_exists(namespace: &str, existing: &[String]) -> Result<()> {
 /// Says how to resume, unless the same command would meet the same error.
 pub(crate) fn with_resume_remedy(error: Error) -> Error {
     match error.kind() {
-        ErrorKind::Unavailable | ErrorKind::Interrupted => {
+        ErrorKind::Unavailable | ErrorKind::Gone | ErrorKind::Interrupted => {
             error.with_remedy("run the same command again to resume")
         }
         ErrorKind::Failed | ErrorKind::Usage => error,

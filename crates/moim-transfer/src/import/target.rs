@@ -14,6 +14,11 @@ pub trait Target: Send + Sync {
     /// Returns the identity of the cluster.
     fn id(&self) -> String;
 
+    /// Asks for the cluster's time again.
+    fn renew_time(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// The names of the namespaces.
     fn namespaces(&self) -> Result<Vec<String>>;
 
@@ -48,6 +53,10 @@ pub trait Target: Send + Sync {
 impl Target for Cluster {
     fn id(&self) -> String {
         self.status().cluster.clone().unwrap_or_default()
+    }
+
+    fn renew_time(&self) -> Result<()> {
+        Self::renew_time(self)
     }
 
     fn namespaces(&self) -> Result<Vec<String>> {

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
-use moim_core::object::{Collection, JoinError, JoinResult, Object};
+use moim_core::merkle::Cell;
+use moim_core::object::{Collection, JoinError, JoinResult, Location, Object};
 use moim_protocol::api::{Found, Outcome, ReplicaError};
 use moim_protocol::keyspace;
 use moim_protocol::mutations::Mutation;
@@ -15,13 +16,15 @@ use moim_protocol::target::Target;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::NodeState;
 
-use super::{NextAction, Silence, members};
+use super::{CutRead, NextAction, Silence, members};
 
 /// A chunk ends once its large collections have this many bytes.
 const LARGE_BYTES_PER_CHUNK: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Round {
+    /// The members of a cut say whether their pins differ.
+    Roots,
     /// The nodes that are not owners send their hinted objects.
     Hints,
     /// The nearest owner sends objects, and the others send digests.
@@ -48,6 +51,9 @@ struct KeyCopy {
 pub(super) struct ChunkRead {
     from_hash: u32,
     limit: u16,
+    cut: Option<CutRead>,
+    /// The answers of [`Round::Roots`].
+    pub(super) roots: Vec<(NodeId, Option<Cell>)>,
     round: Option<Round>,
     rounds_left: &'static [Round],
     /// The first hash that some answer does not cover.
@@ -65,8 +71,10 @@ pub(super) struct ChunkRead {
 }
 
 impl ChunkRead {
-    pub(super) fn new(from_hash: u32, limit: u16, state: &NodeState) -> Self {
-        let rounds_left: &[Round] = if state.has_bug(Mutation::BackupSkipsHints) {
+    pub(super) fn new(from_hash: u32, limit: u16, cut: Option<CutRead>, state: &NodeState) -> Self {
+        let rounds_left: &[Round] = if cut.is_some() {
+            &[Round::Roots, Round::Hints, Round::Owners, Round::Differences]
+        } else if state.has_bug(Mutation::BackupSkipsHints) {
             &[Round::Owners, Round::Differences]
         } else if state.has_bug(Mutation::BackupReadsHintsLast) {
             &[Round::Owners, Round::Differences, Round::Hints]
@@ -78,6 +86,8 @@ impl ChunkRead {
         Self {
             from_hash,
             limit,
+            cut,
+            roots: Vec::new(),
             round: None,
             rounds_left,
             end: None,
@@ -93,7 +103,7 @@ impl ChunkRead {
 
     /// Discards all answers.
     pub(super) fn restart(&mut self, state: &NodeState) {
-        *self = Self::new(self.from_hash, self.limit, state);
+        *self = Self::new(self.from_hash, self.limit, self.cut, state);
     }
 
     /// Records a node's answer to the current round. Keys without the prefix are ignored.
@@ -113,36 +123,48 @@ impl ChunkRead {
         }
         self.listed_keys = self.listed_keys.max(listing.entries.len() as u64);
         for (key, listed) in &listing.entries {
-            if let Listed::Object(encoded) = listed {
+            if let Listed::Object(encoded) | Listed::Whole(_, encoded) = listed {
                 self.listed_bytes += (key.len() + encoded.len()) as u64;
             }
         }
         for (key, listed) in listing.entries.into_iter().filter(|it| it.0.starts_with(prefix)) {
             let key = (keyspace::key_hash(&key), key);
-            match listed {
-                Listed::Digest(digest) => self.digests.push((from, key, digest)),
-                Listed::Object(encoded) => {
-                    let object = Object::decode(encoded).or(Err(ReplicaError::Unsupported))?;
-                    self.add_copy(from, key, object, state);
+            let (digest, encoded) = match listed {
+                Listed::Digest(digest) => {
+                    self.digests.push((from, key, digest));
+                    continue;
                 }
-            }
+                Listed::Object(encoded) => (None, encoded),
+                Listed::Whole(digest, encoded) => (Some(digest), encoded),
+            };
+            let object = Object::decode(encoded).or(Err(ReplicaError::Unsupported))?;
+            self.add_copy(from, key, (digest.unwrap_or_else(|| object.digest()), object), state);
         }
         Ok(())
     }
 
-    fn add_copy(&mut self, holder: NodeId, key: (u32, Bytes), object: Object, state: &NodeState) {
+    fn add_copy(
+        &mut self,
+        holder: NodeId,
+        key: (u32, Bytes),
+        (digest, object): (u128, Object),
+        state: &NodeState,
+    ) {
         let is_careless = state.has_bug(Mutation::BackupIgnoresDeletions);
         if is_careless && object.created_ms(state.now.wall_ms).is_none() {
             return;
         }
-        let (digest, is_owned) = (object.digest(), self.round != Some(Round::Hints));
+        let is_owned = self.round != Some(Round::Hints);
         let copies = self.copies.entry(key).or_default();
         if let Some(known) = copies.iter_mut().find(|copy| copy.digest == digest) {
             known.is_owned |= is_owned;
             return;
         }
         // The elements are taken now, because the next write may replace this state in memory.
-        let whole = object.stub().and_then(|_| state.store.large.find(digest));
+        let whole = object
+            .stub()
+            .filter(|_| self.cut.is_none())
+            .and_then(|_| state.store.large.find(digest));
         let object = whole.map_or(object, Object::Collection);
         copies.push(KeyCopy { holder, object, digest, is_owned });
     }
@@ -162,14 +184,24 @@ impl ChunkRead {
         state: &NodeState,
     ) -> NextAction {
         let owners = &admitted.owners[..usize::from(admitted.sets.in_force)];
+        let unready: Vec<_> =
+            self.roots.iter().filter(|it| it.1.is_none()).map(|it| it.0).collect();
         let coverage =
-            match silence.coverage(admitted, (&admitted.owners, admitted.sets), &[], state) {
+            match silence.coverage(admitted, (&admitted.owners, admitted.sets), &unready, state) {
                 Ok(coverage) => coverage,
                 Err(failure) => return NextAction::Finish(failure),
             };
+        if let (Some(cut), Some(Round::Roots)) = (self.cut, self.round)
+            && let Some(source) = cut.single_source(&self.roots, owners, state)
+        {
+            (self.round, self.rounds_left) = (Some(Round::Owners), &[]);
+            return NextAction::Ask(self.questions(Round::Owners, &[source], silence, state));
+        }
         if let Some((&round, rest)) = self.rounds_left.split_first() {
             (self.round, self.rounds_left) = (Some(round), rest);
-            return NextAction::Ask(self.questions(round, owners, silence, state));
+            let mut questions = self.questions(round, owners, silence, state);
+            questions.retain(|(node, _)| !unready.contains(node));
+            return NextAction::Ask(questions);
         }
         let answered = self.complete.iter().filter(|(owner, _)| !silence.has(*owner));
         let complete = if state.has_bug(Mutation::BackupKeepsForgottenHints) {
@@ -177,8 +209,8 @@ impl ChunkRead {
         } else {
             answered.map(|(_, complete)| *complete).max()
         };
-        if let Some((key, copy)) = self.join_keys(complete.unwrap_or(Hlc::ZERO), state.now.wall_ms)
-        {
+        let wall_ms = self.cut.map_or(state.now.wall_ms, |cut| cut.wall_ms);
+        if let Some((key, copy)) = self.join_keys(complete.unwrap_or(Hlc::ZERO), wall_ms) {
             let Some(copy) = copy else {
                 let missing = std::iter::once((state.own(), ReplicaError::CatchUp));
                 return NextAction::Finish(moim_state::admitted::unavailable(
@@ -212,6 +244,11 @@ impl ChunkRead {
         let limit = self.limit;
         let span = Span { from_hash: self.from_hash, limit, only: Vec::new() };
         match round {
+            Round::Roots => {
+                let part =
+                    |it| if owners.contains(&it) { Part::Roots } else { Part::HintedPartitions };
+                members(state).map(|node| (node, part(node))).collect()
+            }
             Round::Hints => {
                 let others = members(state).filter(|node| !owners.contains(node));
                 others.map(|node| (node, Part::Hints(span.clone()))).collect()
@@ -254,7 +291,7 @@ impl ChunkRead {
         while let Some(first) = self.copies.first_entry()
             && self.end.is_none_or(|end| first.key().0 < end)
         {
-            let joined = match join(first.get(), complete, wall_ms) {
+            let joined = match join(first.get(), (complete, wall_ms), self.cut.is_some()) {
                 Ok(joined) => joined,
                 Err(copy) => return Some((first.key().1.clone(), copy)),
             };
@@ -271,8 +308,12 @@ impl ChunkRead {
 }
 
 /// Joins the copies of a key, and returns the result if it is live. The error is a stub whose elements are needed, with
-/// its holder.
-fn join(copies: &[KeyCopy], complete: Hlc, wall_ms: u64) -> Result<Option<Object>, Needed> {
+/// its holder. A cut fetches no elements. It returns a stub that names its holder instead.
+fn join(
+    copies: &[KeyCopy],
+    (complete, wall_ms): (Hlc, u64),
+    is_cut: bool,
+) -> Result<Option<Object>, Needed> {
     let (mut joined, mut owned): (Option<Object>, Option<Object>) = (None, None);
     let stub_of = |copy: &KeyCopy| Some(Box::new((copy.holder, copy.object.stub()?.clone())));
     let (of_owners, hinted) =
@@ -289,7 +330,7 @@ fn join(copies: &[KeyCopy], complete: Hlc, wall_ms: u64) -> Result<Option<Object
             Ok(JoinResult::Merged(both)) => joined = Some(both),
             Ok(JoinResult::Unchanged) | Err(JoinError::KindMismatch) => {}
             Err(JoinError::NeedsElements) => {
-                return Err(copies.iter().find_map(stub_of));
+                return Err(copies.iter().find_map(stub_of).filter(|_| !is_cut));
             }
         }
         if copy.is_owned && copies.len() > 1 {
@@ -299,8 +340,12 @@ fn join(copies: &[KeyCopy], complete: Hlc, wall_ms: u64) -> Result<Option<Object
     let joined = joined.filter(|object| object.created_ms(wall_ms).is_some());
     let Some(stub) = joined.as_ref().and_then(Object::stub) else { return Ok(joined) };
     let mut same = copies.iter().filter(|copy| copy.digest == stub.digest());
-    let needed = same.find_map(stub_of).or_else(|| copies.iter().find_map(stub_of));
-    Err(needed)
+    let same = same.find_map(stub_of);
+    if !is_cut {
+        return Err(same.or_else(|| copies.iter().find_map(stub_of)));
+    }
+    let ((node, stub), location) = same.map(|it| *it).zip(stub.location()).ok_or(None)?;
+    Ok(Some(Object::Collection(stub.to_stub(Location { node, ..location }))))
 }
 
 /// Removes from a hinted object what the owners would reject as forgotten (`replica/refusal`). A fallback that starts

@@ -14,13 +14,18 @@
 //! A chunk repairs nothing. A *survey* asks the same two rounds for the roots of the Merkle trees. It finds the partitions
 //! that are empty, or unchanged since an earlier backup.
 //!
+//! A query of a [cut](moim_protocol::cut) reads the members' pins instead. Only those members answer, and all of them must.
+//! A write that is on one pin only would otherwise be in some chunks, and not in others.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `chunk` | the rounds of a chunk, and joining the copies of a key |
+//! | `cut` | choosing the owners whose pins a chunk reads |
 //! | `survey` | the rounds of a survey |
 //! | `silence` | counting the machines that did not answer |
 
 mod chunk;
+mod cut;
 mod silence;
 mod survey;
 
@@ -28,14 +33,16 @@ use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::object::Collection;
 use moim_protocol::api::{Intent, Outcome, ReplicaError};
+use moim_protocol::cut::CutMessage;
 use moim_protocol::message::{Message, OpId, OverviewMessage};
 use moim_protocol::mutations::Mutation;
-use moim_protocol::objects::{Answer, Part, Query, Question};
+use moim_protocol::objects::{Answer, Objects, Part, Query, Question};
 use moim_protocol::target::Target;
 use moim_state::admitted::unavailable;
 use moim_state::node_state::{NodeState, Task, Timer};
 
 use self::chunk::ChunkRead;
+use self::cut::CutRead;
 use self::silence::Silence;
 use self::survey::SurveyRead;
 use super::{Job, Operation, Quorums};
@@ -48,6 +55,7 @@ const RESTARTS_MAX: u8 = 8;
 pub(crate) struct ObjectsOp {
     job: Job,
     query: Query,
+    cut: Option<CutRead>,
     reading: Reading,
     silence: Silence,
     /// The nodes that have not answered the current round yet.
@@ -60,8 +68,10 @@ pub(crate) struct ObjectsOp {
 
 #[derive(Debug)]
 enum Reading {
-    Chunk(ChunkRead),
+    Chunk(Box<ChunkRead>),
     Survey(SurveyRead),
+    /// The question to the holder until it is sent, and then its answer.
+    Elements(Option<(NodeId, Part)>, Option<Objects>),
 }
 
 /// The next action after a round has ended.
@@ -86,13 +96,24 @@ impl ObjectsOp {
     fn step(&mut self, state: &NodeState) -> NextAction {
         let (admitted, (first, last)) = (&self.job.admitted, self.query.partitions());
         let mut partitions = state.partitions_in_force().all().skip(first.get().into());
-        let has_moved = |at| at <= last && !state.placement.is_known_at(admitted.record, at);
+        let record = self.cut.as_ref().map_or(admitted.record, |cut| cut.record);
+        let has_moved = |at| at <= last && !state.placement.is_known_at(record, at);
         if state.halted.is_some() || partitions.any(has_moved) {
-            return NextAction::Finish(self.failure(vec![(state.own(), ReplicaError::NotReady)]));
+            let why =
+                if self.cut.is_some() { ReplicaError::Forgotten } else { ReplicaError::NotReady };
+            return NextAction::Finish(self.failure(vec![(state.own(), why)]));
+        }
+        if let Some(failed) = self.cut.as_ref().and_then(|cut| cut.failed(&self.silence, state)) {
+            return NextAction::Finish(self.failure(failed));
         }
         match &mut self.reading {
             Reading::Chunk(chunk) => chunk.step(admitted, &self.silence, state),
             Reading::Survey(survey) => survey.step(admitted, &self.silence, state),
+            Reading::Elements(question, answer) => match (question.take(), answer.take()) {
+                (Some(question), _) => NextAction::Ask(vec![question]),
+                (_, Some(part)) => NextAction::Finish(Outcome::Objects(Box::new(part))),
+                _ => NextAction::Finish(self.failure(vec![(state.own(), ReplicaError::Forgotten)])),
+            },
         }
     }
 
@@ -108,18 +129,33 @@ impl Quorums {
     pub fn begin_objects(
         &mut self,
         job: Job,
-        query: Query,
+        (query, cut): (Query, Option<u64>),
         allow_incomplete: bool,
         state: &mut NodeState,
     ) {
+        let mut silence = Silence::new(&job.admitted, allow_incomplete, state);
+        let cut = match cut.map(|id| CutRead::begin(id, &job.admitted, &mut silence, state)) {
+            Some(None) => {
+                let missing = std::iter::once((state.own(), ReplicaError::Forgotten));
+                let outcome = unavailable(Intent::Read, job.admitted.w, (1, 0), missing);
+                return self.finish(job.origin, outcome, state);
+            }
+            cut => cut.flatten(),
+        };
         let reading = match query {
             Query::Chunk { from_hash, limit, .. } => {
-                Reading::Chunk(ChunkRead::new(from_hash, limit, state))
+                Reading::Chunk(Box::new(ChunkRead::new(from_hash, limit, cut, state)))
             }
             Query::Survey { first, last } => Reading::Survey(SurveyRead::new(first..=last)),
+            Query::Elements { holder, from, .. } => {
+                let part = Part::Elements(job.admitted.target.shared_key(), from);
+                Reading::Elements(Some((holder, part)), None)
+            }
+            Query::Cut { .. } | Query::Keep(_) => unreachable!("the node takes and keeps cuts"),
         };
         let op = ObjectsOp {
-            silence: Silence::new(&job.admitted, allow_incomplete, state),
+            silence,
+            cut,
             job,
             query,
             reading,
@@ -153,14 +189,20 @@ impl Quorums {
             }
             op.pending = questions.iter().map(|(node, _)| *node).collect();
             op.asked_mono_ms = state.now.mono_ms;
-            let (namespace, (first, last)) =
-                (op.job.admitted.target.namespace, op.query.partitions());
+            let (cut, (first, last)) = (op.cut, op.query.partitions());
+            let namespace = cut.map_or(op.job.admitted.target.namespace, |cut| cut.namespace);
             let id = self.register(deadline, Operation::Objects(op), state);
             let budget_ms = state.budget_ms(deadline);
             for (node, part) in questions {
-                let question = Box::new(Question { namespace, first, last, part, budget_ms });
-                let message = OverviewMessage::Objects { op: id, question };
-                state.send_plain(node, Message::Overview(message));
+                let question = Question { namespace, first, last, part, budget_ms };
+                let message = match cut {
+                    Some(cut) => Message::Cut(cut.id, Box::new(CutMessage::Ask(id, question))),
+                    None => Message::Overview(OverviewMessage::Objects {
+                        op: id,
+                        question: question.into(),
+                    }),
+                };
+                state.send_plain(node, message);
             }
             return watch_late(id, state);
         }
@@ -184,6 +226,14 @@ impl Quorums {
                 survey.add(from, partitions);
                 Ok(())
             }
+            (Reading::Chunk(chunk), Answer::Partitions(partitions)) => {
+                chunk.roots.push((from, partitions.first().map(|it| it.1)));
+                Ok(())
+            }
+            (Reading::Elements(_, answer), Answer::Elements(part, next)) => {
+                *answer = Some(Objects::Elements(part, next));
+                Ok(())
+            }
             _ => Err(ReplicaError::Unsupported),
         });
         if let Err(why) = taken {
@@ -204,7 +254,11 @@ impl Quorums {
         let has_waited_long = 4 * waited_ms >= admitted.deadline_mono_ms - admitted.started_mono_ms;
         let is_chunk = matches!(op.reading, Reading::Chunk(_));
         let owners = is_chunk.then(|| &admitted.owners[..usize::from(admitted.sets.in_force)]);
-        if !op.silence.may_give_up(&op.pending, owners, has_waited_long, state) {
+        let gives_up = match op.cut {
+            Some(_) => op.pending.iter().all(|&node| !state.can_ask(node)),
+            None => op.silence.may_give_up(&op.pending, owners, has_waited_long, state),
+        };
+        if !gives_up {
             return watch_late(id, state);
         }
         let why = ReplicaError::NoAnswer(u32::try_from(waited_ms).unwrap_or(u32::MAX));

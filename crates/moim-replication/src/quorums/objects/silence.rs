@@ -15,7 +15,7 @@ use moim_state::owners::{OwnerSets, Owners};
 /// The nodes that have failed in an operation, and the number that it tolerates.
 #[derive(Debug)]
 pub(super) struct Silence {
-    failed: Vec<(NodeId, ReplicaError)>,
+    pub(super) failed: Vec<(NodeId, ReplicaError)>,
     /// The fewest nodes that acknowledge a write at the request's level.
     acknowledgements: u8,
     is_sloppy: bool,

@@ -313,6 +313,17 @@ impl Ledger {
         self.by_key.range::<Bytes, _>(from..to).next().map(|(key, _)| key.clone())
     }
 
+    /// The places that have hints.
+    pub(crate) fn places(&self) -> impl Iterator<Item = Place> {
+        let first_from = |from: &Bytes| {
+            let (key, _) = self.by_key.range::<Bytes, _>(from..).next()?;
+            Some(keyspace::place_of(key)?.0)
+        };
+        std::iter::successors(first_from(&Bytes::new()), move |place| {
+            first_from(&keyspace::data_range(place.partition, place.namespace, 0).1)
+        })
+    }
+
     /// Whether there are hints for one namespace in a partition.
     pub(crate) fn has_any_in(&self, place: Place) -> bool {
         self.keys_in(place).next().is_some()

@@ -1,16 +1,14 @@
 //! The last act of some runs: backups are read while clients write and nodes fail.
 //!
-//! The reader uses the rules of `moim backup`. It surveys each partition, skips it if it is empty, reuses its earlier result
-//! if its fingerprint is unchanged, and otherwise reads its chunks. A failed request is retried on any node. [`Ledger`]
-//! judges each backup. After healing, a last backup must succeed.
+//! The first backups read the current data, as `--allow-stale` does. The reader surveys each partition, skips it if it is
+//! empty, and otherwise reads its chunks. A failed request is retried on any node. [`Ledger`] judges each backup. The later
+//! backups read cuts (`cuts`). After healing, one backup of each kind must succeed.
 
+mod cuts;
 mod ledger;
-
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
-use moim_core::backup::{Choice, RangeRead, RangeSurvey};
 use moim_core::object::paged::attempt;
 use moim_core::ring::Partition;
 use moim_protocol::api::{Action, Found};
@@ -57,8 +55,6 @@ struct Act<'world> {
     world: &'world mut World,
     random: Random,
     ledger: Ledger,
-    /// The partitions that earlier backups have read, each with the fingerprint that it had before and after.
-    earlier: BTreeMap<(NamespaceId, Partition), (u64, Entries)>,
     /// The retries that the current backup has left.
     retries: usize,
     /// The latest time that any clock has shown, in Unix milliseconds. Clocks can be set back.
@@ -81,13 +77,13 @@ impl World {
         let mut act = Act {
             random,
             ledger: Ledger::default(),
-            earlier: BTreeMap::new(),
             retries: 0,
             latest_ms: self.reclaimed_ms + skew_ms,
             margin_ms: if self.plan.nemesis.has_any(&RING_CHANGES) { 2 * skew_ms } else { 0 },
             world: self,
         };
-        act.play().map_err(|what| (Property::BackupsAreComplete, what))
+        let played = act.play().and_then(|()| cuts::play(act.world, act.random));
+        played.map_err(|what| (Property::BackupsAreComplete, what))
     }
 
     /// Sends a query of a backup for the keys that start with `prefix`. Returns the number under which its answer will
@@ -100,7 +96,7 @@ impl World {
         query: Query,
         timeout_ms: u32,
     ) -> u64 {
-        let action = Action::Objects { query, allow_incomplete: false };
+        let action = Action::Objects { query, cut: None, allow_incomplete: false };
         let (key, timeout_ms) = (prefix.into(), Some(timeout_ms));
         self.begin_request(node, Request { namespace, key, action, r: None, w: None, timeout_ms })
     }
@@ -164,7 +160,7 @@ impl Act<'_> {
             let id = namespace(&self.world.key_now(&like));
             let Some(record) = self.world.latest_record() else { return Ok(false) };
             for partition in TAGS.map(|tag| record.partition_of(id, tag.as_bytes())) {
-                let Some(entries) = self.read_partition(id, partition, began_ms) else {
+                let Some(entries) = self.read_partition(id, partition) else {
                     self.world.count("backups given up");
                     return Ok(false);
                 };
@@ -177,26 +173,13 @@ impl Act<'_> {
         self.ledger.judge(&backup, self.latest_ms + self.margin_ms).map(|()| true)
     }
 
-    fn read_partition(
-        &mut self,
-        id: NamespaceId,
-        partition: Partition,
-        began_ms: u64,
-    ) -> Option<Entries> {
-        let surveyed_ms = (0..self.world.servers.len()).map(|it| self.world.wall_ms(it)).min()?;
-        let before = self.survey(id, partition)?;
-        let earlier = self.earlier.get(&(id, partition));
-        let choice = before.choose(earlier.map(|it| it.0));
-        if let (Choice::Reuse, Some((_, entries))) = (choice, earlier) {
-            // Values have expired since then. A restore drops them.
-            let mut entries = entries.clone();
-            for (_, found) in &mut entries {
-                found.versions.retain(|version| !version.is_expired(began_ms));
-            }
-            self.world.count("partitions reused by backups");
-            return Some(entries);
-        }
-        let (mut entries, mut next) = (Vec::new(), (choice == Choice::Read).then_some(0));
+    fn read_partition(&mut self, id: NamespaceId, partition: Partition) -> Option<Entries> {
+        let Objects::Survey(summaries) =
+            self.ask(id, Query::Survey { first: partition, last: partition })?
+        else {
+            return None;
+        };
+        let (mut entries, mut next) = (Vec::new(), (!summaries.first()?.is_empty()).then_some(0));
         while let Some(from_hash) = next {
             if self.random.chance(500) {
                 self.write();
@@ -212,28 +195,7 @@ impl Act<'_> {
             entries.extend(chunk.entries);
             next = chunk.next_hash;
         }
-        let mut read = RangeRead::new(before, surveyed_ms);
-        for (_, found) in &entries {
-            match &found.collection {
-                Some(collection) => read.add([collection.written().millis()]),
-                None => read.add(found.versions.iter().map(|it| it.written.millis())),
-            }
-        }
-        if let Some(fingerprint) = self.survey(id, partition)?.fingerprint
-            && read.fingerprint() == Some(fingerprint)
-        {
-            self.earlier.insert((id, partition), (fingerprint, entries.clone()));
-        }
         Some(entries)
-    }
-
-    fn survey(&mut self, id: NamespaceId, partition: Partition) -> Option<RangeSurvey<u64>> {
-        match self.ask(id, Query::Survey { first: partition, last: partition })? {
-            Objects::Survey(summaries) => summaries
-                .first()
-                .map(|it| RangeSurvey { values: it.values, fingerprint: it.fingerprint }),
-            Objects::Chunk(_) | Objects::Delta(_) => None,
-        }
     }
 
     /// Sends a query until it succeeds, or the backup has no retries left.

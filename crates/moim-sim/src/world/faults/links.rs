@@ -34,7 +34,7 @@ impl World {
     }
 
     /// Cuts a node apart from one founder.
-    pub(super) fn duel(&mut self, node: usize, lasts_us: u64) {
+    pub(in crate::world) fn duel(&mut self, node: usize, lasts_us: u64) {
         self.count_fault("pairs cut apart");
         let drawn = self.chance.faults.index(self.plan.nodes);
         let other = self.local_peer(node, drawn);
@@ -64,7 +64,7 @@ impl World {
     }
 
     /// Cuts one direction of one link, or all incoming or all outgoing links of a node.
-    pub(super) fn one_way(&mut self, node: usize, lasts_us: u64) {
+    pub(in crate::world) fn one_way(&mut self, node: usize, lasts_us: u64) {
         self.count_fault("one-way cuts");
         let kind = self.chance.faults.index(3);
         let drawn = self.chance.faults.index(self.servers.len());

@@ -36,7 +36,7 @@ impl World {
         }
     }
 
-    pub(super) fn crash(&mut self, node: usize, lasts_us: u64) {
+    pub(in crate::world) fn crash(&mut self, node: usize, lasts_us: u64) {
         let shards = self.running_shards(node);
         let vanish = !shards.is_empty() && self.chance.faults.chance(500);
         for shard in shards {
@@ -136,7 +136,7 @@ impl World {
         self.abandon(node);
     }
 
-    pub(super) fn pause(&mut self, node: usize, lasts_us: u64) {
+    pub(in crate::world) fn pause(&mut self, node: usize, lasts_us: u64) {
         let mut shards = self.running_shards(node);
         if shards.len() > 1 && self.chance.faults.chance(ONE_SHARD_PAUSES) {
             shards.retain(|&shard| shard == node);

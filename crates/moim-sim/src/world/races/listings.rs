@@ -76,7 +76,7 @@ impl Listings {
         let query = Query::Chunk { partition, from_hash: 0, limit: PAGE_KEYS };
         let mut actions = vec![
             Action::Keys(Box::new(world.range_around(partition, PAGE_KEYS))),
-            Action::Objects { query, allow_incomplete: false },
+            Action::Objects { query, cut: None, allow_incomplete: false },
         ];
         // Other keys may share the partition, so a count proves nothing about a deletion.
         actions.extend(expected.exist.then_some(Action::Count { from: partition }));

@@ -103,7 +103,7 @@ impl Scene {
     fn has_fingerprint(&mut self) -> Option<bool> {
         match self.ask(|partition| Query::Survey { first: partition, last: partition })? {
             Objects::Survey(summaries) => Some(summaries[0].fingerprint.is_some()),
-            Objects::Chunk(_) | Objects::Delta(_) => unreachable!("a survey returns summaries"),
+            _ => unreachable!("a survey returns summaries"),
         }
     }
 }

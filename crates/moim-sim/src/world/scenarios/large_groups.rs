@@ -8,9 +8,8 @@ use bytes::Bytes;
 use moim_core::object::paged::{Shape, attempt};
 use moim_core::object::{Collection, Object};
 use moim_protocol::api::Action;
-use moim_protocol::consistent::Operation;
 use moim_protocol::mutations::{Mutation, PageMutation};
-use moim_protocol::objects::{KeptState, KeyState, Objects, Query};
+use moim_protocol::objects::{Objects, Query};
 use moim_protocol::options::Options;
 use moim_protocol::{Outcome, keyspace};
 use moim_storage::Family;
@@ -106,7 +105,7 @@ impl Backlog {
         let partition = record.partition_of(consistent::namespace(), KEY.as_bytes());
         let query = Query::Chunk { partition, from_hash: 0, limit: 10 };
         let Objects::Chunk(page) =
-            self.ask(node, Action::Objects { query, allow_incomplete: false })
+            self.ask(node, Action::Objects { query, cut: None, allow_incomplete: false })
         else {
             panic!("the answer is not a page")
         };
@@ -209,32 +208,6 @@ fn pages_that_wait_for_a_reader_leak_neither_in_a_crash_nor_into_a_copy() {
             backlog.settles()
         });
     }
-}
-
-#[test]
-fn every_owner_keeps_the_version_of_a_delta_although_writes_follow_at_once() {
-    let mut backlog = Backlog::new(200, |it| it.log_bytes_max = Some(1 << 20));
-    for node in backlog.stage.nodes.repeat(4) {
-        let delta = |after| Action::Consistent(Box::new(Operation::Delta(after)));
-        let Objects::Delta(start) = backlog.ask(node, delta(None)) else { panic!("no delta") };
-        backlog.push(1);
-        let look = backlog.stage.send(node, KEY.into(), delta(Some(start.position)));
-        backlog.push(1);
-        backlog.push(1);
-        backlog.wait(100);
-        let Some(Outcome::Objects(objects)) = backlog.stage.world.looked.remove(&look) else {
-            panic!("no answer")
-        };
-        let Objects::Delta(changes) = *objects else { panic!("no delta") };
-        let [(_, KeyState::Paged(digest))] = changes.keys[..] else { panic!("{changes:?}") };
-        let KeptState::Kept(found) = backlog.stage.node(node).kept_state(digest) else {
-            panic!("n{node} lacks it")
-        };
-        let version = found.collection.unwrap();
-        assert_eq!(version.written(), changes.position);
-        assert!(readable_length(&version).is_some());
-    }
-    assert!(backlog.settles());
 }
 
 #[test]

@@ -10,12 +10,10 @@
 //! | `run` | running each kind of request, once |
 //! | `locks` | the requests of wide steps, and the requests that wait for their locks |
 //! | `expiry` | deleting expired keys and fields |
-//! | `delta` | returning the changed keys to a backup |
 //! | `conversion` | turning the rows of a large collection into pages |
 //! | `proposal` | making the entry, and answering when it is chosen |
 
 mod conversion;
-mod delta;
 mod expiry;
 mod keys;
 mod locks;

@@ -239,11 +239,7 @@ impl Batch {
                     let value = value.as_ref().map(|(value, expiry)| (value, *expiry));
                     self.write_if(value, condition, scope, cx.state)
                 }
-                Operation::Delta(after) => {
-                    let is_for_owner =
-                        scope.voters.all().any(|it| it == scope.waiter.client_node());
-                    self.delta(*after, is_for_owner, scope.log, cx)?
-                }
+                Operation::Delta(_) => Outcome::Failed(Failure::HistoryGone),
                 Operation::Changes(_) => unreachable!("watches do not run as commands"),
             },
             _ => return Some(self.read(key, cx.state)),

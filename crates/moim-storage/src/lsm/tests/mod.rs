@@ -84,7 +84,7 @@ impl Engine for TornTables {
         self.inner.sync()
     }
 
-    fn snapshot(&self) -> Box<dyn Snapshot + '_> {
+    fn snapshot(&self) -> Box<dyn Snapshot> {
         self.inner.snapshot()
     }
 

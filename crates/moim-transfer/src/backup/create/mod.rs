@@ -1,20 +1,14 @@
-//! Creates a backup. It takes over the files of an interrupted run that are still current.
+//! Creates a backup from a cut. It takes over the files of an interrupted run that are still current.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `start` | the id, and the files that the run may reuse |
 //! | `caches` | the evicting namespaces whose keys are saved |
 //! | `segments` | copying a namespace, one range of partitions after the other |
-//! | `unchanged` | deciding whether a later backup may reuse a range |
-//! | `snapshot` | bringing the groups of a consistent namespace to one position in their logs |
 
 mod caches;
 mod segments;
-mod snapshot;
 mod start;
-mod unchanged;
-
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -25,7 +19,6 @@ use serde::Serialize;
 pub use self::caches::Caches;
 use self::segments::Copier;
 use self::start::Start;
-pub(super) use self::unchanged::Observation;
 use super::data_file::Sizes;
 use super::database::Database;
 use super::encryption::Recipients;
@@ -34,6 +27,7 @@ use super::loss::Loss;
 use super::manifest::{self, Manifest, SavedNamespace, Scope, Segment, Shared, Summary};
 use super::place::{Folder, Place};
 use super::verify::{Check, verify_files_with};
+use crate::moment::{Consent, read_at_one_moment};
 use crate::{Error, ErrorKind, Job, Result, text};
 
 const HOW_TO_CONTINUE: &str = "run the same command again to continue the backup";
@@ -50,10 +44,8 @@ pub struct CreateOptions {
     pub caches: Caches,
     /// Whether to go on if too few nodes answer.
     pub allow_incomplete: bool,
-    /// Whether to keep the files of an interrupted run even if their keys have changed since.
+    /// Whether to read without a cut, and to keep the files of an interrupted run even if their keys have changed since.
     pub allow_stale: bool,
-    /// Whether to fail if a consistent namespace could not be saved as a snapshot.
-    pub require_snapshot: bool,
     /// Whether to read all files back before the backup is finished.
     pub verify: bool,
     /// The public keys for which the backup is encrypted.
@@ -62,8 +54,6 @@ pub struct CreateOptions {
     pub file_bytes: usize,
     /// The intended number of keys in a segment.
     pub segment_keys: u64,
-    /// How often the logs of consistent groups are read while their keys are copied.
-    pub log_interval: Duration,
 }
 
 impl Default for CreateOptions {
@@ -74,12 +64,10 @@ impl Default for CreateOptions {
             caches: Caches::default(),
             allow_incomplete: false,
             allow_stale: false,
-            require_snapshot: false,
             verify: false,
             recipients: Recipients::default(),
             file_bytes: 8 << 20,
             segment_keys: 32_768,
-            log_interval: Duration::from_secs(3),
         }
     }
 }
@@ -105,18 +93,44 @@ pub fn create(
     options: &CreateOptions,
     job: &Job,
 ) -> Result<Created> {
+    let only = options.namespace.as_deref();
+    // A wrong name or a missing right is reported before any client has to wait.
+    choose_namespaces(database, only)?;
+    let is_whole = only.is_none() && !options.keys_only;
+    let shared = is_whole.then(|| read_shared(database)).transpose()?;
+    let consent =
+        Consent { allows_incomplete: options.allow_incomplete, allows_stale: options.allow_stale };
+    let created = read_at_one_moment(database, only, (consent, true), job, |cut_ms| {
+        save(database, place, (options, cut_ms), shared.clone(), job)
+    })?;
+    let backup = &created.backup;
+    if backup.complete
+        && let Err(error) = database.report_backup(backup.started_ms)
+    {
+        job.progress.note(&format!(
+            "warning: the backup is finished, but the cluster's metric is not updated: {error}"
+        ));
+    }
+    Ok(created)
+}
+
+/// Saves the cut that has this time, or else the current data.
+fn save(
+    database: &dyn Database,
+    place: &Place,
+    (options, cut_ms): (&CreateOptions, Option<u64>),
+    shared: Option<Shared>,
+    job: &Job,
+) -> Result<Created> {
     let scope = Scope {
         cluster: database.cluster_id()?,
         namespace: options.namespace.clone(),
         keys_only: options.keys_only && options.namespace.is_none(),
     };
     let policies = choose_namespaces(database, options.namespace.as_deref())?;
-    // These are read first, so that a user without the rights fails before the keys are copied.
-    let is_whole = scope.namespace.is_none() && !scope.keys_only;
-    let shared = is_whole.then(|| read_shared(database)).transpose()?;
     let events = database.events()?;
-    let swaps = last_swaps(database, &policies, options)?;
-    let start = Start::begin(place, scope, swaps, options, job)?;
+    let started_ms = cut_ms.unwrap_or_else(|| database.now_ms());
+    let start = Start::begin(place, scope, (started_ms, cut_ms.is_some()), options, job)?;
     let mut copier = Copier::new(database, place, options, job, &start);
     let saved = policies.iter().filter(|it| !options.caches.excludes(it));
     copier.prefetch(&saved.map(|it| it.name.clone()).collect::<Vec<_>>());
@@ -133,20 +147,23 @@ pub fn create(
                 let options = CreateOptions { allow_incomplete: true, ..options.clone() };
                 copy_cache(Copier::new(database, place, &options, job, &start), name)?
             } else {
-                (copier.copy(name, policy.is_consistent())?, false)
+                (copier.copy(name)?, false)
             };
-            reject_swap(database, policy, options, &start.header.swaps)?;
             let events = events.get(name).cloned();
             let (policy, level) = (policy.clone(), database.level());
-            let saved = SavedNamespace { policy, events, is_partial, level, segments };
+            let is_stale = cut_ms.is_none();
+            let segments =
+                segments.into_iter().map(|it| Segment { is_snapshot: !is_stale, ..it }).collect();
+            let saved = SavedNamespace { policy, events, is_partial, is_stale, level, segments };
             manifest.namespaces.push(saved);
         }
         if let Some(shared) = &mut manifest.shared {
-            shared.scripts = copier.copy(SCRIPTS, false)?;
+            shared.scripts = copier.copy(SCRIPTS)?;
         }
         reject_restores(database, &policies)?;
+        database.end_cut();
         manifest.lock(&options.recipients)?;
-        commit(place, &mut manifest, &start.journal, options, job)
+        commit((database, place), &mut manifest, &start.journal, options, job)
     };
     finish().map_err(|error| error.with_remedy(HOW_TO_CONTINUE))?;
 
@@ -156,21 +173,8 @@ pub fn create(
             job.progress.note(&format!("warning: {loss}"));
         }
     }
-    // Below feature level 3 there are no snapshots, so their lack is no reason for the alert.
-    let has_failed = |name: &String| !matches!(database.read_deltas(name, &[], false), Ok(None));
-    if backup.complete
-        && !backup.without_snapshot.first().is_some_and(has_failed)
-        && let Err(error) = database.report_backup(backup.started_ms)
-    {
-        job.progress.note(&format!(
-            "warning: the backup is finished, but the cluster's metric is not updated: {error}"
-        ));
-    }
     if let Err(error) = start.journal.remove() {
         job.progress.note(&format!("warning: the backup is finished, but: {error}"));
-    }
-    if options.require_snapshot {
-        check_snapshots(&backup)?;
     }
     let reused_files = manifest.files().filter(|file| copier.is_in_base(file)).count();
     let resumed = !start.header.inherited.is_empty();
@@ -180,19 +184,9 @@ pub fn create(
 /// Copies the reachable keys of a cache, and returns whether some may be missing. A cache may lose keys in a fault, so its
 /// segments never make the backup incomplete.
 fn copy_cache(mut copier: Copier<'_>, name: &str) -> Result<(Vec<Segment>, bool)> {
-    let segments = copier.copy(name, false)?;
+    let segments = copier.copy(name)?;
     let is_partial = segments.iter().any(|segment| segment.incomplete);
     Ok((segments.into_iter().map(|it| Segment { incomplete: false, ..it }).collect(), is_partial))
-}
-
-/// Fails if the backup lacks a snapshot.
-fn check_snapshots(backup: &Summary) -> Result<()> {
-    let Some(name) = backup.without_snapshot.first() else { return Ok(()) };
-    Err(Error::failed(format!(
-        "backup {} is saved, but may have a part of a transaction, because it has no snapshot of the consistent \
-         namespace '{name}'; finish any upgrade, back up again when clients write less, or raise --bytes-per-second",
-        backup.id
-    )))
 }
 
 fn choose_namespaces(database: &dyn Database, only: Option<&str>) -> Result<Vec<Namespace>> {
@@ -204,38 +198,6 @@ fn choose_namespaces(database: &dyn Database, only: Option<&str>) -> Result<Vec<
     }
     reject_restores(database, &policies)?;
     Ok(policies)
-}
-
-/// The last swap of each namespace whose keys are saved.
-fn last_swaps(
-    database: &dyn Database,
-    policies: &[Namespace],
-    options: &CreateOptions,
-) -> Result<Vec<(String, String)>> {
-    let mut swaps = Vec::new();
-    for policy in policies.iter().filter(|it| !options.caches.excludes(it)) {
-        swaps.extend(database.last_swap(&policy.name)?.map(|swap| (policy.name.clone(), swap)));
-    }
-    Ok(swaps)
-}
-
-/// Fails if a namespace that has just been copied was swapped since the backup began.
-fn reject_swap(
-    database: &dyn Database,
-    policy: &Namespace,
-    options: &CreateOptions,
-    before: &[(String, String)],
-) -> Result<()> {
-    if last_swaps(database, std::slice::from_ref(policy), options)?
-        .iter()
-        .all(|it| before.contains(it))
-    {
-        return Ok(());
-    }
-    Err(Error::failed(format!(
-        "a client ran SWAPDB on namespace '{}', so the backup would mix two databases",
-        policy.name
-    )))
 }
 
 fn reject_restores(database: &dyn Database, policies: &[Namespace]) -> Result<()> {
@@ -270,7 +232,7 @@ fn read_shared(database: &dyn Database) -> Result<Shared> {
 
 /// Checks the files, and writes the manifest.
 fn commit(
-    place: &Place,
+    (database, place): (&dyn Database, &Place),
     manifest: &mut Manifest,
     journal: &Journal<'_>,
     options: &CreateOptions,
@@ -284,7 +246,7 @@ fn commit(
     }
     check_files(place, manifest)??;
     journal.check_active()?;
-    manifest.finish(place.now_ms());
+    manifest.finish(database.now_ms());
     manifest.write(place)?;
     // A prune may have removed the files while this process was suspended before the write.
     if let Err(error) = journal.check_active() {

@@ -13,6 +13,8 @@ pub(super) struct Start<'a> {
     pub(super) header: Header,
     pub(super) journal: Journal<'a>,
     pub(super) base: Option<Manifest>,
+    /// Whether the run reads a cut. Only then does a fingerprint describe the records that were read.
+    pub(super) has_cut: bool,
 }
 
 impl<'a> Start<'a> {
@@ -20,18 +22,16 @@ impl<'a> Start<'a> {
     pub(super) fn begin(
         place: &'a Place,
         scope: Scope,
-        swaps: Vec<(String, String)>,
+        (started_ms, has_cut): (u64, bool),
         options: &CreateOptions,
         job: &Job,
     ) -> Result<Self> {
         let (ids, runs) = (manifest::ids(place)?, journal::runs(place)?);
         let mut base = newest_of_scope(place, &ids, &scope, job)?;
-        let now_us = place.now_us();
         let mut header = Header {
-            id: id::after(ids.last().max(runs.last().map(|run| &run.id)), now_us),
+            id: id::after(ids.last().max(runs.last().map(|run| &run.id)), started_ms * 1_000),
             scope,
-            swaps,
-            started_ms: now_us / 1_000,
+            started_ms,
             base: base.as_ref().map(|base| base.id.clone()),
             recipients: options.recipients.names(),
             inherited: Vec::new(),
@@ -58,7 +58,7 @@ impl<'a> Start<'a> {
             job.progress.note(&format!("continuing from the unfinished backup {}", run.id));
         }
         let base = base.filter(|base| base.recipients == header.recipients);
-        Ok(Self { header, journal, base })
+        Ok(Self { header, journal, base, has_cut })
     }
 }
 
@@ -73,7 +73,6 @@ fn inherit<'r>(
         let fits = |other: &Header| {
             (&other.scope, &other.base, &other.recipients)
                 == (&header.scope, &header.base, &header.recipients)
-                && other.swaps == header.swaps
         };
         if let Some(other) = run.header(place)?.filter(fits)
             && let Some(steps) = run.read(place)?

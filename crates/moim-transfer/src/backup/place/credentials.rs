@@ -55,6 +55,8 @@ impl Environment {
     pub(super) fn s3(&self) -> Result<AmazonS3Builder> {
         let mut builder =
             AmazonS3Builder::new().with_config(S3Key::Client(ClientConfigKey::Timeout), TIMEOUT);
+        // A batch of deletions hides its errors behind the status 200, and some servers have no batches.
+        builder = builder.with_disable_bulk_delete(true);
         for (key, value) in self.settings("AWS_") {
             builder = builder.with_config(key, value);
         }

@@ -32,7 +32,10 @@ impl Cause {
         let transport = causes.find_map(|cause| cause.downcast_ref::<HttpError>());
         // The crate's type for a failed status is private, so only its text shows the status.
         let text = error.to_string();
-        let has_status = |status| text.contains(&format!("status code: {status}"));
+        // Azure reports the status of a deletion inside a batch, as "(code: 503)".
+        let has_status = |status| {
+            ["status code", "(code"].iter().any(|it| text.contains(&format!("{it}: {status}")))
+        };
         let has_code = |code| text.contains(&format!("<Code>{code}</Code>"));
         match transport.map(HttpError::kind) {
             Some(HttpErrorKind::Connect) => Self::Unreachable,

@@ -132,7 +132,8 @@ pub fn restore(
         job.progress.note("warning: this backup is incomplete, so keys may be missing or old");
     }
     if sources.iter().any(|saved| saved.keys() > 0 && saved.lacks_snapshot()) {
-        job.progress.note("warning: this backup is not a snapshot, so a consistent namespace may have a part of a transaction");
+        job.progress
+            .note("warning: this backup is not a snapshot, so it may have a part of a transaction");
     }
     let result = Restored { id: manifest.id.clone(), ..Restored::default() };
     let mut writer = Writer { database, reader, options, job, result, rejected_key: None };

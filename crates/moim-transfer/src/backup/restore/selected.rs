@@ -52,11 +52,11 @@ pub(super) fn restore(
     job.progress.begin(format!("restoring keys of namespace {name}"));
     writer.result.namespaces.push(name.clone());
     // All parts of a key are compared with the same time, even if they are in several files.
-    let mut key_ms = writer.reader.place.now_ms();
+    let mut key_ms = writer.database.now_ms();
     let flag = if options.only_missing { "--missing" } else { "--replace" };
     for index in wanted {
         // The server deletes a key whose record has expired, and clients may have written it anew.
-        let (now_ms, mut keys, mut expired) = (writer.reader.place.now_ms(), 0, 0);
+        let (now_ms, mut keys, mut expired) = (writer.database.now_ms(), 0, 0);
         let select = |record: &KeyRecord| {
             if record.starts_key() {
                 key_ms = now_ms;

@@ -134,7 +134,7 @@ impl<'a> Target<'a> {
         }
         // The difference may come from keys that have expired.
         let (contents, mut lasting) = (Contents::open(writer.reader, &self.files)?, 0);
-        let now_ms = writer.reader.place.now_ms();
+        let now_ms = writer.database.now_ms();
         let is_live =
             |it: &&KeyRecord| it.versions.iter().any(|it| !(1..=now_ms).contains(&it.expires_ms));
         for index in 0..written {

@@ -1,13 +1,13 @@
 //! A cluster and a place in memory. Each of their operations first passes a shared [`Gate`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
+use std::thread::{self, ThreadId};
 
-use moim_api::client::{GroupDelta, Page, PageRequest};
+use moim_api::client::{Page, PageRequest};
 use moim_api::document::{
-    DeltaState, Fingerprint, GroupPosition, Namespace, RecordsWritten, RejectedRecord,
-    RejectionReason, Restore, SavedUser,
+    Fingerprint, Namespace, RecordsWritten, RejectedRecord, RejectionReason, Restore, SavedUser,
 };
 use moim_api::record::{Bytes, Cursor, KeyRecord, SCRIPTS, ValueType};
 use parking_lot::Mutex;
@@ -17,14 +17,10 @@ use super::gate::{Gate, Variable};
 use crate::backup::place::{FileInfo, Folder, Store};
 use crate::backup::sealed::sha256;
 use crate::backup::{Database, Place};
-use crate::{Error, Result};
+use crate::{Error, ErrorKind, Result};
 
 pub(super) const PARTITIONS: u16 = 8;
 const PAGE_RECORDS: usize = 2;
-
-/// The most groups that one request for deltas covers, and the most changes in one delta.
-const DELTA_GROUPS: usize = 3;
-const DELTA_CHANGES: usize = 3;
 
 /// The content and the modification time of each file.
 pub(super) type Files = BTreeMap<(Folder, String), (Bytes, u64)>;
@@ -127,13 +123,10 @@ pub(super) struct MemoryCluster {
     pub(super) parts_read: Variable<usize>,
     pub(super) records_written: Variable<usize>,
     pub(super) reported_ms: Variable<Option<u64>>,
-    /// The namespace and the position of each key that a client has changed, in order.
-    log: Mutex<Vec<(String, Cursor)>>,
-    /// The number of entries that the log has dropped.
-    log_start: Variable<usize>,
-    /// Makes every delta have this state.
-    pub(super) forced_state: Variable<Option<DeltaState>>,
-    pub(super) lacks_deltas: Variable<bool>,
+    /// The contents at the time of the cut that each command reads.
+    pub(super) pinned: Mutex<HashMap<ThreadId, Contents>>,
+    pub(super) is_cut_lost: Variable<bool>,
+    pub(super) refuses_cuts: Variable<bool>,
     pub(super) forbids_users: Variable<bool>,
 }
 
@@ -166,50 +159,11 @@ impl MemoryCluster {
     /// Stores a record as a client would. A record without a value deletes the key.
     pub(super) fn write(&self, namespace: &str, record: KeyRecord) {
         let at = (namespace.to_owned(), position(&record.key));
-        self.log.lock().push(at.clone());
         if record.versions.is_empty() {
             self.contents.lock().records.remove(&at);
         } else {
             self.contents.lock().records.insert(at, record);
         }
-    }
-
-    pub(super) fn drop_log(&self) {
-        self.log_start.set(self.log.lock().len());
-    }
-
-    fn delta(&self, namespace: &str, group: &GroupPosition, is_final: bool) -> GroupDelta {
-        let (log, contents) = (self.log.lock(), self.contents.lock());
-        let after = group.after.as_ref().map_or(log.len(), |it| it.parse().unwrap());
-        if after < self.log_start.get() {
-            return GroupDelta {
-                state: DeltaState::Gone,
-                position: None,
-                records: Vec::new(),
-                skipped: Vec::new(),
-            };
-        }
-        let is_own =
-            |at: &usize| log[*at].0 == namespace && log[*at].1.partition == group.partition;
-        let mut changes = (after..log.len()).filter(is_own);
-        let keys: BTreeSet<_> = changes.by_ref().take(DELTA_CHANGES).map(|at| &log[at]).collect();
-        let (state, position) = match changes.next() {
-            Some(next) => (DeltaState::Behind, next),
-            None => (self.forced_state.get().unwrap_or(DeltaState::Current), log.len()),
-        };
-        let current = |at: &(String, Cursor)| {
-            let deletion = || KeyRecord::deletion(at.1.hash.to_string().into());
-            contents.records.get(at).cloned().unwrap_or_else(deletion)
-        };
-        let (large, records): (Vec<_>, _) =
-            keys.into_iter().map(current).partition(|it| it.part.is_some() && !is_final);
-        let skipped = large.iter().map(|it| (it.key.clone(), self::position(&it.key))).collect();
-        let state = if state == DeltaState::Current && !large.is_empty() {
-            DeltaState::TooLarge
-        } else {
-            state
-        };
-        GroupDelta { state, position: Some(position.to_string()), records, skipped }
     }
 
     /// Creates a key in namespace 0 with this write time, and deletes it after some operations.
@@ -225,9 +179,15 @@ impl MemoryCluster {
         self.contents.lock().clone()
     }
 
-    fn records(&self, namespace: &str, from: Cursor, to: u16) -> Vec<KeyRecord> {
+    fn records(&self, namespace: &str, from: Cursor, to: u16) -> Result<Vec<KeyRecord>> {
         let range = (namespace.to_owned(), from)..(namespace.to_owned(), Cursor::start_of(to));
-        self.contents.lock().records.range(range).map(|(_, record)| record.clone()).collect()
+        let (pinned, current) = (self.pinned.lock(), self.contents.lock());
+        let pinned = pinned.get(&thread::current().id());
+        if pinned.is_some() && self.is_cut_lost.get() {
+            return Err(Error::new(ErrorKind::Gone, "the cut is lost"));
+        }
+        let records = pinned.unwrap_or(&current).records.range(range);
+        Ok(records.map(|(_, record)| record.clone()).collect())
     }
 
     fn with<T>(&self, operation: impl FnOnce(&mut Contents) -> T) -> Result<T> {
@@ -274,7 +234,7 @@ impl Database for MemoryCluster {
             return Err(Error::unavailable("too few nodes"));
         }
         let to = request.to_partition.unwrap_or(PARTITIONS);
-        let mut records = self.records(namespace, request.from, to);
+        let mut records = self.records(namespace, request.from, to)?;
         let next = records.get(PAGE_RECORDS).map(|record| position(&record.key));
         records.truncate(PAGE_RECORDS);
         self.records_read.update(|count| count + records.len());
@@ -285,32 +245,33 @@ impl Database for MemoryCluster {
     fn fingerprint(&self, namespace: &str, partitions: Option<Range<u16>>) -> Result<Fingerprint> {
         self.gate.pass()?;
         let range = partitions.unwrap_or(0..PARTITIONS);
-        let records = self.records(namespace, Cursor::start_of(range.start), range.end);
-        let is_consistent =
-            self.contents.lock().policies.get(namespace).is_some_and(Namespace::is_consistent);
-        let has_keys = |at: &u16| records.iter().any(|it| position(&it.key).partition == *at);
-        let occupied = range.filter(has_keys).map(|at| [at, at + 1]).collect();
+        let records = self.records(namespace, Cursor::start_of(range.start), range.end)?;
         Ok(Fingerprint {
-            occupied: (is_consistent && !self.lacks_quorum.get()).then_some(occupied),
             fingerprint: (!self.lacks_quorum.get())
                 .then(|| sha256(&KeyRecord::encode_all(&records))),
             values: records.len() as u64 + self.expired_values.get(),
             partitions: PARTITIONS,
             complete_for_w: 1,
-            last_swap: None,
         })
     }
 
-    fn read_deltas(
-        &self,
-        namespace: &str,
-        groups: &[GroupPosition],
-        is_final: bool,
-    ) -> Result<Option<Vec<GroupDelta>>> {
+    fn now_ms(&self) -> u64 {
+        self.gate.now_ms()
+    }
+
+    fn take_cut(&self, _namespace: Option<&str>) -> Result<u64> {
         self.gate.pass()?;
-        let deltas =
-            groups.iter().take(DELTA_GROUPS).map(|group| self.delta(namespace, group, is_final));
-        Ok((!self.lacks_deltas.get()).then(|| deltas.collect()))
+        if self.refuses_cuts.get() {
+            return Err(Error::unavailable("no rest"));
+        }
+        self.is_cut_lost.set(false);
+        let contents = self.snapshot();
+        self.pinned.lock().insert(thread::current().id(), contents);
+        Ok(self.now_ms())
+    }
+
+    fn end_cut(&self) {
+        self.pinned.lock().remove(&thread::current().id());
     }
 
     fn write_records(

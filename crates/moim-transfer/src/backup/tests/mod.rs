@@ -7,11 +7,11 @@ mod creating;
 mod encrypting;
 mod fakes;
 mod gate;
+mod moments;
 mod parts;
 mod pruning;
 mod random;
 mod restoring;
-mod snapshots;
 mod verifying;
 
 use std::sync::Arc;
@@ -40,12 +40,7 @@ struct World {
 
 /// Each page becomes a file, and namespace 0 has two segments.
 fn small_files() -> CreateOptions {
-    CreateOptions {
-        file_bytes: 1,
-        segment_keys: 12,
-        log_interval: Duration::ZERO,
-        ..CreateOptions::default()
-    }
+    CreateOptions { file_bytes: 1, segment_keys: 12, ..CreateOptions::default() }
 }
 
 fn everything() -> RestoreOptions {

@@ -78,7 +78,7 @@ impl Simulation {
             (120..220, _) => self.change_source(),
             (220..260, _) => self.write_to_target(),
             (260..270, _) => self.reset_target(),
-            (270..275, _) => self.world.source.drop_log(),
+            (270..275, _) => self.world.source.is_cut_lost.set(true),
             (275..280, _) => self.damage_a_file(),
             // No check can protect a manifest whose own request is suspended for days.
             (280..284, _) if !self.commands.iter().any(|it| it.writes_manifest) => {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::reader::rejected;
+use crate::export::Request;
 use crate::import::live::connection::{Connection, Reply};
 use crate::import::sorter::Sorter;
 use crate::{Error, Interrupt, Progress, Result};
@@ -61,7 +62,7 @@ impl Feed {
     pub(super) fn start(
         connection: Connection,
         stop: Interrupt,
-        prefix: &[u8],
+        request: &Request,
         directory: &Path,
         progress: Progress,
     ) -> Result<Self> {
@@ -75,9 +76,20 @@ impl Feed {
             stop,
         });
         // The target expires keys by itself.
-        let tracking =
-            command(&[b"CLIENT", b"TRACKING", b"ON", b"BCAST", b"PREFIX", prefix, b"OWNEXPIRY"]);
+        let mut tracking = command(&[
+            b"CLIENT",
+            b"TRACKING",
+            b"ON",
+            b"BCAST",
+            b"PREFIX",
+            &request.prefix,
+            b"OWNEXPIRY",
+        ]);
         let mut listener = Listener { connection, shared: Arc::clone(&shared), progress };
+        if let Some(name) = &request.namespace {
+            listener.run(&[command(&[b"SELECT", name.as_bytes()])])?;
+            tracking.push(b"ONEDB".to_vec());
+        }
         listener.run(&[command(&[b"HELLO", b"3"]), tracking])?;
         let ((commands, asked), (answer, answered)) = (mpsc::channel(), mpsc::channel());
         let listen = move || {

@@ -8,6 +8,7 @@ use moim_api::record::{Bytes, Cursor, KeyRecord};
 use moim_core::ring::{PartitionCount, Slot};
 
 use super::feed::{Command, Feed, command};
+use super::large_keys::LARGE_BYTES;
 use super::{Copier, Space, reader};
 use crate::import::entry::Item;
 use crate::import::live::connection::Connection;
@@ -44,7 +45,7 @@ impl Copier<'_> {
         let feed = Feed::start(
             listener,
             stop,
-            &options.request.prefix,
+            &options.request,
             &options.state_directory,
             self.job.progress.clone(),
         )?;
@@ -115,9 +116,11 @@ impl Copier<'_> {
             self.reconnect(feed, moim)?;
             self.job.progress.begin("following");
         } else {
-            let mut keys = Vec::new();
+            let mut keys = self.large_keys.take_due();
             changes.keys.drain(|key| {
-                keys.push(Bytes::copy_from_slice(key));
+                if self.large_keys.may_copy(key) {
+                    keys.push(Bytes::copy_from_slice(key));
+                }
                 if keys.len() < PIPELINE_KEYS_MAX {
                     Ok(())
                 } else {
@@ -141,6 +144,7 @@ impl Copier<'_> {
         if keys.is_empty() {
             return Ok(());
         }
+        let (began, mut large) = (Instant::now(), Vec::new());
         for space in &self.spaces.iter().filter(|it| it.is_used).cloned().collect::<Vec<_>>() {
             let (writer, directory) = (&mut self.writer, &self.options.state_directory);
             let unread = reader::read(
@@ -150,18 +154,23 @@ impl Copier<'_> {
                 directory,
                 &mut |item| match item {
                     Item::Large(value) => {
+                        large.push(value.record.key.clone());
                         writer.put(space, &value.record, &|visit| value.for_each_piece(visit))
                     }
                     Item::Record(record) => {
+                        large.extend((record.bytes() > LARGE_BYTES).then(|| record.key.clone()));
                         writer.put(space, &record, &|visit| visit(pieces::whole(&record)?))
                     }
                     Item::Expired(key) => writer.put(space, &KeyRecord::deletion(key), &|_| Ok(())),
                     Item::Unsupported { .. } | Item::Library(_) => Ok(()),
                 },
             )?;
+            large.extend(unread.iter().cloned());
             unread.into_iter().try_for_each(|key| self.copy_from_page(space, key))?;
         }
-        self.writer.flush()
+        self.writer.flush()?;
+        self.large_keys.note_copied(large, began.elapsed());
+        Ok(())
     }
 
     /// Copies one key from the pages of its partition.
@@ -206,11 +215,12 @@ impl Copier<'_> {
                 }
             }
         }
-        self.writer.server.check()
+        self.check_target()
     }
 
     fn cut_over(&mut self, feed: &Feed, moim: &mut Connection) -> Result<()> {
         self.writer.has_changed = None;
+        self.large_keys.stop_pausing();
         self.copy_changes(feed, moim)?;
         let mut busy_rounds = 0;
         for _ in 0..CUT_OVER_ROUNDS_MAX {

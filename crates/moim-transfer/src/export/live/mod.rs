@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `follow` | copies changes until the cut-over |
 //! | `feed` | learns which keys have changed, and shows the lag |
+//! | `large_keys` | spaces out the copies of large keys |
 //! | `reader` | reads changed keys from Moim's Redis port |
 //! | `server` | connects to the target, and checks it |
 //! | `writer` | writes keys and libraries to the target |
@@ -18,6 +19,7 @@
 
 mod feed;
 mod follow;
+mod large_keys;
 mod owned;
 mod reader;
 mod server;
@@ -28,8 +30,8 @@ use std::path::PathBuf;
 
 use moim_api::client::PageRequest;
 use moim_api::document::{Fingerprint, Namespace};
-use moim_api::record::KeyRecord;
 
+use self::large_keys::LargeKeys;
 use self::owned::Owned;
 use self::writer::Writer;
 use super::{Report, Request, rdb, remainder, survey};
@@ -39,6 +41,7 @@ use crate::import::live::{Access, await_retry};
 use crate::import::sorter::Sorter;
 use crate::import::state::State;
 use crate::import::with_resume_remedy;
+use crate::moment::{Consent, read_at_one_moment};
 use crate::{Cluster, Error, Interrupt, Job, Result, pieces};
 
 /// In a full copy, one of these bytes follows each id. The first sorts before the second.
@@ -61,7 +64,7 @@ pub struct Options {
     pub restart: bool,
     /// Whether Moim's keys replace the target's own keys with the same names.
     pub overwrites: bool,
-    /// Whether a cut-over succeeds although clients still write.
+    /// Whether a cut-over succeeds although clients still write, and whether a single copy needs no cut.
     pub allows_stale: bool,
     /// Whether the export is finished although it has left keys out.
     pub skips_unsupported: bool,
@@ -84,6 +87,7 @@ struct Copier<'a> {
     writer: Writer<'a>,
     /// It is empty until the first full copy begins.
     spaces: Vec<Space>,
+    large_keys: LargeKeys,
     /// The number of retries since the export last caught up.
     retries: u32,
 }
@@ -103,7 +107,15 @@ pub fn export(
     let server = server::connect(target, job)?;
     let state = State::open_in(state_directory, "export", &identity, *restart)?;
     let writer = Writer::new(job, server, Owned::open(state.directory())?, options.overwrites);
-    let mut copier = Copier { cluster, job, options, writer, spaces: Vec::new(), retries: 0 };
+    let mut copier = Copier {
+        cluster,
+        job,
+        options,
+        writer,
+        spaces: Vec::new(),
+        large_keys: LargeKeys::default(),
+        retries: 0,
+    };
     copier.run(cut_over).map_err(with_resume_remedy)?;
     let report = copier.writer.finish();
     if report.left_out.is_empty() || options.skips_unsupported {
@@ -136,18 +148,23 @@ impl Copier<'_> {
         if let Some(cut_over) = cut_over {
             return self.follow(cut_over);
         }
-        let before = self.copy_all()?;
-        let after = survey(self.cluster, &before.keys().cloned().collect::<Vec<_>>())?;
+        let (cluster, options, job) = (self.cluster, self.options, self.job);
+        let consent = Consent { allows_stale: options.allows_stale, ..Consent::default() };
+        let only = options.request.namespace.as_deref();
+        let before = read_at_one_moment(cluster, only, (consent, true), job, |_| self.copy_all())?;
+        let after = survey(cluster, &before.keys().cloned().collect::<Vec<_>>())?;
         let mut pairs = before.values().zip(after.values());
-        if pairs.clone().any(|(old, new)| old.last_swap != new.last_swap) {
-            return Err(Error::unavailable("a client ran SWAPDB during the export"));
-        }
         if pairs.any(|(old, new)| new.fingerprint.is_none() || old.fingerprint != new.fingerprint) {
             self.job.progress.note(
                 "warning: the target may lack writes that clients made during the export; to \
                  migrate, stop the writers first or use --follow",
             );
         }
+        self.check_target()
+    }
+
+    fn check_target(&mut self) -> Result<()> {
+        self.cluster.renew_time()?;
         self.writer.server.check()
     }
 
@@ -164,7 +181,7 @@ impl Copier<'_> {
         let mut done = 0;
         for at in 0..self.spaces.len() {
             let found = values.get(&self.spaces[at].policy.name);
-            if found.is_some_and(|it| it.values == 0 && it.fingerprint.is_some()) {
+            if found.is_some_and(Fingerprint::is_empty) {
                 continue;
             }
             let database = self.spaces[at].database.map(|it| it.to_string()).unwrap_or_default();
@@ -233,10 +250,7 @@ impl Copier<'_> {
         is_wanted: &mut dyn FnMut(&[u8]) -> Result<bool>,
     ) -> Result<()> {
         let (cluster, name) = (self.cluster, &space.policy.name);
-        // Only the server that has returned the first part has the others.
-        let read_part = |part| -> Result<KeyRecord> {
-            cluster.read_part(name, part).map_err(|error| Error::unavailable(error.to_string()))
-        };
+        let read_part = |part| cluster.read_part(name, part);
         let mut next = Some(request.from);
         while let Some(from) = next {
             let page =

@@ -36,7 +36,9 @@ pub(super) fn connect(
         };
         let access =
             Access { url, role: Role::MOIM, password: client.password().map(str::to_owned), tls };
-        Ok((client.get::<Nodes>("/v1/nodes".to_owned())?.nodes, access))
+        let mut nodes = client.get::<Nodes>("/v1/nodes".to_owned())?.nodes;
+        nodes.retain(|it| client.may_log_in_at(it));
+        Ok((nodes, access))
     })?;
     nodes.sort_by_key(|it| (!it.own, it.state != "up"));
     let open = |address: &str| {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use moim_commands::payload::FIRST_VALKEY_VERSION;
 
+use crate::clock::checked_info;
 use crate::import::live::Access;
 use crate::import::live::connection::Connection;
 use crate::text::counted;
@@ -16,6 +17,8 @@ pub(super) struct Server {
     pub(super) version: u16,
     /// Differs after each restart.
     pub(super) run_id: String,
+    /// The replication id. It changes when the target becomes a replica, and when it gets its first one.
+    replication_id: Option<String>,
     /// The keys that the target had evicted when the export connected.
     evicted: u64,
     /// The calls of the commands that empty a database, at the same time.
@@ -25,7 +28,7 @@ pub(super) struct Server {
 /// Connects to the target, and checks that it is one writable Redis or Valkey server.
 pub(super) fn connect(access: &Access, job: &Job) -> Result<Server> {
     let mut connection = Connection::open(access, &access.url.address, &job.interrupt)?;
-    let info = connection.info("default").map_err(|error| match error.kind() {
+    let info = checked_info(&mut connection, "default").map_err(|error| match error.kind() {
         ErrorKind::Unavailable if !access.url.uses_tls => {
             error.with_remedy("use rediss:// if the server requires TLS")
         }
@@ -59,7 +62,8 @@ pub(super) fn connect(access: &Access, job: &Job) -> Result<Server> {
     };
     let run_id = field("run_id").unwrap_or_default().to_owned();
     let flushes = flushes(&mut connection)?;
-    Ok(Server { connection, version, run_id, evicted: evicted(&info), flushes })
+    let replication_id = info.get("master_replid").cloned();
+    Ok(Server { connection, version, run_id, replication_id, evicted: evicted(&info), flushes })
 }
 
 fn evicted(info: &BTreeMap<String, String>) -> u64 {
@@ -86,7 +90,18 @@ impl Server {
                 "a client has flushed or swapped a database of {connection}"
             )));
         }
-        match evicted(&connection.info("stats")?).saturating_sub(self.evicted) {
+        let info = checked_info(connection, "default")?;
+        if info.get("role").is_some_and(|it| it == "slave") {
+            return Err(Error::failed(format!(
+                "{connection} has become a replica, so it has lost the exported keys; name its master in --to"
+            )));
+        }
+        if info.get("master_replid") != self.replication_id.as_ref() {
+            return Err(Error::unavailable(format!(
+                "{connection} may have been a replica meanwhile"
+            )));
+        }
+        match evicted(&info).saturating_sub(self.evicted) {
             0 => Ok(()),
             count => Err(Error::failed(format!(
                 "{connection} has evicted {}; raise its maxmemory, and run the same command again",

@@ -13,12 +13,15 @@ use crate::import::entry::{id, split_id};
 use crate::import::live::connection::Reply;
 use crate::rows::excerpt;
 use crate::rows::large::Pieces;
-use crate::{Error, Job, Result};
+use crate::{Error, ErrorKind, Job, Result, text};
 
 const BATCH_KEYS_MAX: usize = 1_000;
 
 /// Redis accepts no longer argument by default.
 const PAYLOAD_BYTES_MAX: usize = 512 << 20;
+
+/// The lowest value of `proto-max-bulk-len`. Redis closes the connection of a client that exceeds that setting.
+const BULK_BYTES_MIN: usize = 1 << 20;
 
 /// The most keys that stay in the report only while they cannot be copied. Further keys stay until the next full copy.
 const REMEMBERED_MAX: usize = 1_000;
@@ -36,6 +39,9 @@ const SIBLINGS: &str = "Redis has no siblings; resolve them, or export JSON Line
 const FIELD_DEADLINES: &str = "the target has no deadlines of fields; use Redis 7.4 or Valkey 9";
 const TOO_LARGE: &str = "Redis accepts at most 512 MiB in one RESTORE; export an RDB file instead";
 
+/// A key, with its payload and deadline unless it is deleted.
+type Entry = (Bytes, Option<(Bytes, u64)>);
+
 pub(super) struct Writer<'a> {
     job: &'a Job,
     pub(super) server: Server,
@@ -45,8 +51,7 @@ pub(super) struct Writer<'a> {
     claimed: BTreeSet<u8>,
     /// The database of the batch.
     database: u8,
-    /// The keys of the batch, each with its payload and deadline unless it is deleted.
-    batch: Vec<(Bytes, Option<(Bytes, u64)>)>,
+    batch: Vec<Entry>,
     batch_bytes: usize,
     /// The ids of keys that were left out, each with the reason.
     left_out: BTreeMap<Vec<u8>, &'static str>,
@@ -254,7 +259,21 @@ impl<'a> Writer<'a> {
         if self.batch.is_empty() {
             return Ok(());
         }
-        let (batch, database) = (std::mem::take(&mut self.batch), self.database.to_string());
+        let batch = std::mem::take(&mut self.batch);
+        let sizes = batch.iter().filter_map(|(key, value)| Some((value.as_ref()?.0.len(), key)));
+        let largest = sizes.max().filter(|(bytes, _)| *bytes > BULK_BYTES_MIN);
+        self.send(&batch).map_err(|error| match largest {
+            Some((bytes, key)) if error.kind() == ErrorKind::Unavailable => error.with_remedy(format!(
+                "the key {} has {}, so check that the target's proto-max-bulk-len and client-query-buffer-limit allow that",
+                excerpt(key),
+                text::bytes(bytes as u64)
+            )),
+            _ => error,
+        })
+    }
+
+    fn send(&mut self, batch: &[Entry]) -> Result<()> {
+        let database = self.database.to_string();
         self.claim(self.database)?;
         self.server.connection.select(self.database.into())?;
         let written = || batch.iter().filter(|it| it.1.is_some()).map(|it| &it.0);
@@ -266,7 +285,7 @@ impl<'a> Writer<'a> {
         self.owned.add(&database, written())?;
         let reads = if self.is_updating && self.has_changed.is_some() { 2 } else { 0 };
         let connection = &mut self.server.connection;
-        for (key, value) in &batch {
+        for (key, value) in batch {
             let deadline = value.as_ref().map(|it| it.1.to_string()).unwrap_or_default();
             let mut words: Vec<&[u8]> = vec![b"UNLINK", key];
             if let Some((payload, _)) = value {
@@ -280,7 +299,7 @@ impl<'a> Writer<'a> {
         }
         connection.flush()?;
         let (mut unwritten, mut rejected) = (Vec::new(), None);
-        for (key, value) in &batch {
+        for (key, value) in batch {
             let replies =
                 (0..=2 * reads).map(|_| connection.receive()).collect::<Result<Vec<_>>>()?;
             if reads > 0 && is_change(&replies[..reads], &replies[reads + 1..], value.is_none()) {
@@ -347,8 +366,10 @@ impl<'a> Writer<'a> {
 fn is_change(before: &[Reply], after: &[Reply], is_deletion: bool) -> bool {
     let is_due = |ms: i64| u64::try_from(ms).is_ok_and(|ms| ms <= crate::now_ms() + CLOCK_ERROR_MS);
     match before {
-        // A rejected `DUMP` does not show that the value is the same.
+        // A rejected command does not show that the value or the deadline is the same.
         [Reply::Error(_), _] => true,
+        // Redis 6.2 has no `PEXPIRETIME`. Only a deleted key is certain not to have got another deadline.
+        [before, Reply::Error(_)] => !is_deletion || *before != Reply::Null,
         [_, Reply::Integer(deadline_ms)] if is_deletion && is_due(*deadline_ms) => false,
         _ => before != after,
     }

@@ -85,7 +85,7 @@ impl Copier<'_> {
 
     /// Keeps the saved history recent, so that a later failover is not mistaken for a restart.
     fn update_history(&mut self) -> Result<()> {
-        let history = self.source.history()?;
+        let history = self.read_history()?;
         if !history.continues(&self.history) {
             return Err(Error::unavailable("the source has restarted or was replaced"));
         }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::connection::SILENCE_MAX;
 use super::history::{History, Server};
 use super::source::Source;
+use crate::clock::checked_info;
 use crate::import::now_ms;
 use crate::{Error, Interrupt, Result};
 
@@ -29,7 +30,7 @@ impl Source {
     pub(super) fn history(&mut self) -> Result<History> {
         let mut history = History { read_ms: now_ms(), servers: Vec::new() };
         for master in self.masters() {
-            let mut info = self.info(&master, "server")?;
+            let mut info = checked_info(self.connection(&master)?, "server")?;
             info.append(&mut self.info(&master, "replication")?);
             history.servers.push(Server::of(&info));
         }

@@ -107,7 +107,7 @@ pub(crate) fn await_retry(
 ) -> Result<()> {
     let is_following = cut_over.is_some_and(|flag| !flag.is_raised());
     let retries_max = if is_following { FOLLOWING_RETRIES_MAX } else { RETRIES_MAX };
-    if error.kind() != ErrorKind::Unavailable || retries >= retries_max {
+    if !matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Gone) || retries >= retries_max {
         return Err(error);
     }
     job.progress.note(&format!("{error}; retrying"));
@@ -264,16 +264,10 @@ impl Copier<'_> {
         let began = Instant::now();
         self.copy_all()?;
         self.source.await_master(began, &self.import.job.interrupt)?;
-        // Like a backup, this copy has every write from before the command. Only a cut-over promises the later ones.
-        let changes = self.copy_differences()?;
-        if changes > 0 {
-            self.import.job.progress.note(&format!(
-                "warning: {} changed during the import, so Moim may lack the source's latest \
-                 writes; to migrate, stop the writers first or use --follow",
-                counted(changes, "key")
-            ));
-        }
-        Ok(())
+        // A scan can miss a key that is renamed meanwhile.
+        self.compare_until_equal(
+            "stop the source's writers and run the same command again, or use --follow",
+        )
     }
 
     /// Compares both sides, copies the differences, and returns their number.
@@ -307,6 +301,12 @@ impl Copier<'_> {
         Err(Error::failed(format!("{why}; {remedy}. --allow-stale accepts an old copy")))
     }
 
+    /// Also compares the clocks.
+    fn read_history(&mut self) -> Result<History> {
+        self.import.target.renew_time()?;
+        self.source.history()
+    }
+
     fn save_history(&mut self, history: History) -> Result<()> {
         let saved = serde_json::to_vec(&history).expect("a history has only text and numbers");
         self.history = history;
@@ -320,7 +320,7 @@ impl Copier<'_> {
     /// Copies all keys and libraries. If an earlier attempt has written keys, it copies only those that differ.
     fn copy_all(&mut self) -> Result<()> {
         if self.ledger().is_empty() {
-            let history = self.source.history()?;
+            let history = self.read_history()?;
             self.save_history(history)?;
             self.import.job.progress.begin("copying");
             scan(self.import, &mut self.source, &self.databases, |entry| match &entry.item {
@@ -343,7 +343,7 @@ impl Copier<'_> {
         let mut comparison = Comparison::new(self.import);
         comparison.shortening = target.shortening_namespaces()?;
         read_source(self.import, &mut self.source, &self.databases, &mut comparison)?;
-        let history = self.source.history()?;
+        let history = self.read_history()?;
         job.progress.begin("comparing, reading Moim");
         let mut namespaces = BTreeSet::new();
         self.ledger().compact(|id| {

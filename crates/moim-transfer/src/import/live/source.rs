@@ -74,6 +74,7 @@ impl Source {
             self.read_slots(address)?;
         }
         for master in self.masters() {
+            crate::clock::checked_info(self.connection(&master)?, "server")?;
             let reply = self.connection(&master)?.call(&[b"PEXPIRETIME", b""])?;
             // An error about the key, such as a redirection, shows that the command exists.
             if matches!(reply, Reply::Error(error) if error.contains("command")) {
@@ -125,7 +126,7 @@ impl Source {
         Vec::from_iter(self.slots.values().cloned().collect::<BTreeSet<_>>())
     }
 
-    fn connection(&mut self, address: &str) -> Result<&mut Connection> {
+    pub(super) fn connection(&mut self, address: &str) -> Result<&mut Connection> {
         Ok(match self.connections.entry(address.to_owned()) {
             MapEntry::Occupied(entry) => entry.into_mut(),
             MapEntry::Vacant(entry) => {
