@@ -121,7 +121,7 @@ fn redis_loads_an_rdb_file_and_import_reads_each_format_back() -> Result<()> {
         ensure!(found == *expected, "{command}: Redis has {found}, Moim has {expected}");
     }
     for (name, namespace) in [("keys.jsonl", "1"), ("keys.csv", "2"), ("keys.rdb", "3")] {
-        let path = export(&cluster, name, &[])?;
+        let path = export(&cluster, name, &["-n", "0"])?;
         let from = path.to_str().context("the path is not UTF-8")?;
         cluster.moim(&["import", "--from", from, "-n", namespace])?.successful()?;
         let mut connection = cluster.redis(2)?;

@@ -26,6 +26,7 @@
 //! | `pushes` | the places where a pipeline gives blocked clients a turn |
 //! | `program` | read-modify-write commands on one key or several |
 //! | `objects` | the reads of a backup |
+//! | `cut` | a view of the cluster at one moment |
 //! | `listing` | the request for a page of keys, and the page |
 //! | `found` | the result of a read |
 //! | `consistent` | tokens, conditions and watches of consistent namespaces |

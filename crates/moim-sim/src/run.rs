@@ -478,6 +478,8 @@ impl Stage {
         }
         let is_restored =
             |world: &World| world.is_ready() && world.has_namespaces() && !world.has_long_turn();
+        self.world.run_until(SETTLING_US_MAX, |it| is_restored(it) || it.has_lost_only_copy());
+        self.world.accept_lost_copies();
         let ready = self.world.run_until(SETTLING_US_MAX, is_restored);
         if !ready && self.world.broken.is_none() {
             let what = format!(

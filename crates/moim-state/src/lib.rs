@@ -8,6 +8,7 @@
 //! | `node_state` | time, limits, timers, the durability gate, and the tasks that parts queue for each other |
 //! | `founding` | agreeing on the first cluster record |
 //! | `store` | cached objects, and writes that are not durable yet |
+//! | `pins` | this node's parts of cuts |
 //! | `cache` | the objects in memory |
 //! | `pages` | staging and deleting the pages of collections |
 //! | `rows` | the rows of large collections |

@@ -327,6 +327,9 @@ impl Create {
             let why = "the backup is incomplete; start or remove the servers that are down";
             return Err(Trouble::new(Ending::Unavailable, why));
         }
+        if has_fallback && !self.allow_stale && !created.backup.without_snapshot.is_empty() {
+            return Err(Trouble::new(Ending::Unavailable, "the backup does not show one moment"));
+        }
         Ok(ended)
     }
 }

@@ -18,7 +18,7 @@ const TRANSFER: &str = "
     if redis.call('exists', KEYS[5]) == 1 then redis.call('rename', KEYS[5], KEYS[6])
     else redis.call('rename', KEYS[6], KEYS[5]) end";
 
-/// The namespaces with accounts. The second is consistent.
+/// The namespaces with accounts. The second is consistent in one data centre.
 const BANKS: [&str; 2] = ["0", "2"];
 
 fn select(cluster: &Cluster, server: u16, namespace: &str) -> Result<Connection> {
@@ -88,6 +88,10 @@ fn audit(target: &Cluster) -> Result<()> {
     target.call(1, &["FLUSHALL"]).map(drop)
 }
 
+fn with_consistent_bank(server: &mut Server) {
+    server.flag("--namespace", "2:mode=consistent");
+}
+
 /// Runs a backup and an export under writes. `halfway` runs while the backup reads.
 fn check(
     servers: u16,
@@ -96,7 +100,6 @@ fn check(
 ) -> Result<()> {
     let cluster = Cluster::start_with(servers, |server| {
         server.long_timeouts();
-        server.flag("--namespace", "2:mode=consistent");
         configure(server);
     })?;
     fill(&cluster)?;
@@ -136,19 +139,28 @@ fn check(
 #[test]
 #[ignore = "long"]
 fn one_server_with_shards_is_saved_at_one_moment() -> Result<()> {
-    check(1, |server| server.set("node.shards", 2), |_| Ok(()))
+    let configure = |server: &mut Server| {
+        server.set("node.shards", 2);
+        with_consistent_bank(server);
+    };
+    check(1, configure, |_| Ok(()))
 }
 
 #[test]
 #[ignore = "long"]
 fn five_servers_are_saved_at_one_moment_although_one_is_killed_halfway() -> Result<()> {
-    check(5, |_| {}, |cluster| cluster.kill(&[4]))
+    check(5, with_consistent_bank, |cluster| cluster.kill(&[4]))
 }
 
 #[test]
 #[ignore = "long"]
 fn two_data_centres_are_saved_at_one_moment() -> Result<()> {
-    check(6, |server| server.in_two_data_centres(40), |_| Ok(()))
+    let configure = |server: &mut Server| {
+        server.in_two_data_centres(40);
+        server.set("cluster.r", "QUORUM");
+        server.set("cluster.w", "QUORUM");
+    };
+    check(6, configure, |_| Ok(()))
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod juicefs;
 mod large;
 mod redis;
 mod sources;
+mod targets;
 mod way_back;
 mod way_back_measured;
 

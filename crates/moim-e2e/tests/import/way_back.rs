@@ -17,18 +17,18 @@ pub(super) fn start_export(cluster: &Cluster, to: &str, flags: &str) -> Result<B
     cluster.spawn_moim(1, &usual.into_iter().chain(flags.split_whitespace()).collect::<Vec<_>>())
 }
 
-fn export(cluster: &Cluster, to: &str, flags: &str) -> Result<Finished> {
+pub(super) fn export(cluster: &Cluster, to: &str, flags: &str) -> Result<Finished> {
     start_export(cluster, to, flags)?.wait(TIMEOUT)
 }
 
-fn follow(cluster: &Cluster, to: &str, flags: &str) -> Result<Background> {
+pub(super) fn follow(cluster: &Cluster, to: &str, flags: &str) -> Result<Background> {
     let mut export = start_export(cluster, to, &format!("--follow {flags}"))?;
     await_following(&mut export)?;
     Ok(export)
 }
 
 /// Runs commands on one connection to a server of Moim. Spaces separate the words.
-fn run(cluster: &Cluster, server: u16, commands: &[&str]) -> Result<()> {
+pub(super) fn run(cluster: &Cluster, server: u16, commands: &[&str]) -> Result<()> {
     let mut connection = cluster.redis(server)?;
     commands
         .iter()
@@ -41,7 +41,7 @@ fn get(target: &Redis, database: &str, key: &str) -> Result<Reply> {
     connection.expect(&["GET", key])
 }
 
-fn await_value(target: &Redis, key: &str, value: &str) -> Result<()> {
+pub(super) fn await_value(target: &Redis, key: &str, value: &str) -> Result<()> {
     wait_until("a change arrives", || Ok(get(target, "0", key)? == Reply::from(value)))
 }
 

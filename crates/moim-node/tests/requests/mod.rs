@@ -126,6 +126,7 @@ impl World {
                     self.last_cut = Some(id);
                     "taken".to_owned()
                 }
+                Objects::Chunk(chunk) if chunk.entries.is_empty() => "(no keys)".to_owned(),
                 Objects::Chunk(chunk) => {
                     let values =
                         chunk.entries.iter().map(|(_, it)| it.versions[0].value().cloned());

@@ -11,6 +11,7 @@ use moim_storage::Family;
 
 use super::World;
 use super::clients::namespace;
+use crate::history::Call;
 
 /// The shortest interval between two checks, in microseconds.
 const INTERVAL_US: u64 = 20_000;
@@ -116,11 +117,19 @@ impl World {
                 && is_live(copy)
                 && at_home.iter().flatten().any(is_same)
         };
+        // A copy without siblings has all that a deletion does, even if its home has a later value.
+        let is_deleted = |copy: &Object| {
+            matches!((&entry.call, copy), (Call::Delete { .. }, Object::Siblings(_)))
+                && !is_live(copy)
+        };
         let is_gone = at_home.iter().any(|it| !it.as_ref().is_some_and(is_live))
             || (1..=self.wall_ms_max()).contains(&entry.expires_ms());
         let has_write = |copy: &&Option<Object>| match copy {
             Some(copy) => {
-                self.includes(write, copy) || (is_gone && !is_live(copy)) || is_like_home(copy)
+                self.includes(write, copy)
+                    || (is_gone && !is_live(copy))
+                    || is_like_home(copy)
+                    || is_deleted(copy)
             }
             None => is_gone,
         };

@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::clock::Hlc;
+use moim_core::merkle::Place;
+use moim_core::quorum::Level;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::GroupId;
 use moim_protocol::target::Target;
@@ -26,6 +28,15 @@ const REPAIRED_MAX: usize = 1_024;
 /// The number of keys in one round of a repair. A round is repeated if any read fails, so it must not exceed the node's limit.
 fn round_keys(state: &NodeState) -> usize {
     (state.options.operations_max / 2).clamp(1, REPAIRED_MAX)
+}
+
+/// Whether this node reaches most of the current voters of a place.
+fn can_step_in(place: Place, state: &NodeState) -> bool {
+    state.placement.policy(place.namespace).is_some_and(|policy| {
+        let voting = state.placement.usual_voting(place.namespace);
+        let (owners, sets) = state.placement.voters_of(place.partition, policy, voting);
+        sets.voters().is_reached(Level::Quorum, &owners, |owner| state.can_ask(owner))
+    })
 }
 
 /// The work that ends one set of latches.
@@ -183,16 +194,22 @@ impl FencedGroup {
         if self.recoveries.is_empty() {
             return;
         }
-        let can_read = self.replica_inability(cx.state).is_none()
-            && self.voters.is_majority(|it| cx.state.can_ask(it));
-        let can_vote = self.inability(cx).is_none();
+        let has_majority = self.voters.is_majority(|it| cx.state.can_ask(it));
+        let can_read = has_majority && self.replica_inability(cx.state).is_none();
+        // A former group can span several sets of owners. A later step among any of them ends its steps.
+        let is_former = !self.is_current && self.restarted_mono_ms().is_some();
+        let place = self.scope.places(self.id.namespace).find(|&place| {
+            ownership::owns(place, cx.state)
+                && (has_majority || !is_former || can_step_in(place, cx.state))
+        });
+        // An owner with a new disk serves reads before it may vote.
+        let can_probe =
+            (has_majority || (is_former && place.is_some())) && self.inability(cx).is_none();
         let state = &mut *cx.state;
-        let place =
-            self.scope.places(self.id.namespace).find(|&place| ownership::owns(place, state));
         let mut running: usize = self.recoveries.iter().map(|it| it.awaited).sum();
         for recovery in &mut self.recoveries {
-            // An owner with a new disk serves reads before it may vote.
-            if !can_read || (recovery.keys.is_none() && !can_vote) {
+            let can_run = if recovery.keys.is_some() { can_read } else { can_probe };
+            if !can_run {
                 recovery.since_mono_ms = state.now.mono_ms;
             } else if recovery.awaited == 0 && recovery.retry_mono_ms <= state.now.mono_ms {
                 let it = RecoveryRef { group: self.id, serial: recovery.serial };

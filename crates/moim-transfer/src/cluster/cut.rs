@@ -29,14 +29,16 @@ impl Cluster {
 
     /// Takes a cut, and returns its time in Unix milliseconds.
     pub(crate) fn begin_cut(&self, namespace: Option<&str>) -> Result<u64> {
+        let is_too_old =
+            |kind: &str| kind.ends_with(":no-such-path") || kind.ends_with(":not-served");
         let cut = self.retry(|client| match client.take_cut(namespace) {
-            Err(RequestError::Rejected(problem)) if problem.kind.ends_with(":no-such-path") => {
-                Ok(None)
-            }
+            Err(RequestError::Rejected(problem)) if is_too_old(&problem.kind) => Ok(None),
             other => other.map(Some),
         })?;
         let cut = cut.ok_or_else(|| {
-            Error::failed("a view of one moment needs version 0.8.0 on all servers")
+            Error::unavailable(
+                "a view of one moment needs feature level 7, so upgrade all servers and run `moim upgrade finish`",
+            )
         })?;
         let ((stop, stopped), id, current) =
             (mpsc::channel(), cut.id.clone(), Arc::clone(&self.current));

@@ -4,6 +4,7 @@ use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Action, BatchId, DiskRoom, Effect, Input, Request};
 use moim_protocol::cut::{CutMessage, PIN_MS, PinWork, Stage, View};
+use moim_protocol::namespace::SCRIPTS;
 use moim_protocol::rule::Safeguard;
 use moim_state::node_state::Timer;
 use moim_state::pins::Pin;
@@ -184,13 +185,17 @@ impl Node {
         let roots = places.map(|it: Place| (it, Some(trees.root(it, wall_ms))));
         let roots = roots.chain(self.consensus.positions(state)?);
         let ids = state.placement.namespaces().every().filter(|&it| self.is_cut(it));
-        let policies = ids.filter_map(|id| state.placement.policy(id).filter(|it| it.id() == id));
+        // A spare generation has the policy of the current one.
+        let current = ids.filter_map(|id| {
+            let policy = state.placement.policy(id).filter(|it| it.id() == id || id == SCRIPTS)?;
+            Some((policy.origin(), (id, policy.is_consistent())))
+        });
         let pin = Pin {
             view: View::default(),
             wall_ms,
             record,
             members: Vec::new(),
-            namespaces: policies.map(|it| (it.origin(), (it.id(), it.is_consistent()))).collect(),
+            namespaces: current.collect(),
             roots: roots.filter(|(place, _)| self.is_cut(place.namespace)).collect(),
             hinted: self.replica.hinted_places()?,
             complete_until: all().map(|it| state.completeness.complete_until(it)).collect(),

@@ -17,6 +17,7 @@
 
 mod clients;
 mod ledger;
+mod only_copies;
 
 use std::collections::BTreeSet;
 

@@ -44,10 +44,10 @@ pub struct StoredPart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outlook {
     Soon,
-    /// The outcome of its step has been unknown for a long time.
+    /// The outcome of its step has been unknown for a long time, or this node cannot learn it.
     Stuck,
-    /// This node cannot get a step of the part's group decided.
-    CutOff,
+    /// The part is stuck in a split of a sloppy namespace, or beside a full disk. Listings go on without it.
+    Ignored,
 }
 
 #[derive(Debug)]

@@ -46,11 +46,11 @@ fn update_outlook(id: &PartId, watch: &Watch, state: &mut NodeState) {
     let is_overdue =
         watch.is_overdue(state) || watch.since_mono_ms + oldest_ms <= state.now.mono_ms;
     let is_full = || state.has_full_disk(owners_of(namespace, voting, anchor, state).into_iter());
+    let is_cut_off = !has_majority(namespace, voting, anchor, state);
+    let is_sloppy = || state.placement.policy(namespace).is_some_and(|it| it.sloppy);
     let outlook = match () {
-        () if !has_majority(namespace, voting, anchor, state) || (is_overdue && is_full()) => {
-            Outlook::CutOff
-        }
-        () if is_overdue => Outlook::Stuck,
+        () if (is_cut_off && is_sloppy()) || (is_overdue && is_full()) => Outlook::Ignored,
+        () if is_cut_off || is_overdue => Outlook::Stuck,
         () => Outlook::Soon,
     };
     let locks = &mut state.store.locks;

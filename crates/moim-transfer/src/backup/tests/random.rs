@@ -270,23 +270,11 @@ impl Simulation {
         *self.successes.entry(name).or_default() += 1;
     }
 
-    /// Each key has a value from one of these states, and each group is from one state as a whole.
+    /// The backup is one of these states as a whole.
     fn check_backup(&self, backup: &Summary, states: &[Records]) {
         let saved = self.world.contents_of(&backup.id).unwrap().records;
         assert_eq!(backup.keys + 1, saved.len() as u64, "the other record is the script");
-        for key in saved.keys().chain(states[0].keys()) {
-            assert!(
-                states.iter().any(|state| state.get(key) == saved.get(key)),
-                "{key:?} is wrong"
-            );
-        }
-        for partition in 0..PARTITIONS {
-            let at = |partition| ("carts".to_owned(), Cursor::start_of(partition));
-            let group = at(partition)..at(partition + 1);
-            let is_equal =
-                |state: &Records| state.range(group.clone()).eq(saved.range(group.clone()));
-            assert!(states.iter().any(is_equal), "group {partition} is no snapshot");
-        }
+        assert!(states.contains(&saved), "the backup shows no single moment");
     }
 
     /// Without faults, the operator can finish the restore, back up, and prune everything else.
