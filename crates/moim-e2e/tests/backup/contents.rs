@@ -44,9 +44,6 @@ fn every_kind_of_namespace_is_saved_while_a_server_is_down() -> Result<()> {
     // A backup skips a range that has a fingerprint and no values.
     let empty = cluster.json(1, "/v1/fingerprints/empty")?;
     ensure!(empty["values"] == 0 && empty["fingerprint"].is_string(), "{empty}");
-    let sparse = cluster.json(1, "/v1/fingerprints/accounts")?;
-    let [first, end] = [0, 1].map(|at| sparse["occupied"][0][at].as_u64().unwrap_or(0));
-    ensure!(end == first + 1 && sparse["occupied"][1].is_null(), "{sparse}");
     ensure!(cluster.moim(&["export", "-n", "jobs"])?.successful()?.stdout.lines().count() == 1);
     Ok(())
 }

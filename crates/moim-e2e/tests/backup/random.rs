@@ -200,7 +200,7 @@ impl Run {
             (Kind::Import, _) => {
                 format!("import --from in.jsonl -n {IMPORTED} --state-dir store/state")
             }
-            (Kind::Export, _) => "export --to store/out.jsonl".to_owned(),
+            (Kind::Export, _) => "export -n 0 --to store/out.jsonl".to_owned(),
         };
         if is_slow && kind != Kind::Prune {
             line = format!("{line} --bytes-per-second {}", 5 * self.large_items);

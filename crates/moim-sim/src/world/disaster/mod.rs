@@ -89,6 +89,10 @@ struct Disaster<'world> {
 impl World {
     /// Plays the act on a cluster that is at rest. Returns the machines that the disaster has struck.
     pub(crate) fn play_disaster(&mut self, mut random: Random) -> Result<BTreeSet<usize>, Failed> {
+        // The act expects a cluster that has not accepted the loss of an only copy.
+        if forced_record(self).is_some() {
+            return Ok(BTreeSet::new());
+        }
         let kind = *random.pick(&[Kind::Crashed, Kind::CutOff, Kind::CutOff, Kind::DisksLost]);
         let kind =
             if self.plan.profile == Profile::DamagedDisks { Kind::DisksDamaged } else { kind };
