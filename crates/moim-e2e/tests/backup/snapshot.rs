@@ -164,6 +164,20 @@ fn two_data_centres_are_saved_at_one_moment() -> Result<()> {
 }
 
 #[test]
+fn a_cut_has_the_current_keys_after_flushes_and_a_swap() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    let mut connection = cluster.redis(1)?;
+    for command in ["FLUSHDB"; 8].into_iter().chain(["SWAPDB 0 3", "FLUSHDB", "FLUSHALL"]) {
+        call(&mut connection, &format!("MSET {}", all_accounts(" 100")))?;
+        call(&mut connection, command)?;
+        call(&mut connection, "SET only key")?;
+        let rows = cluster.moim(&["export", "-n", "0"])?.successful()?.stdout;
+        ensure!(rows.lines().count() == 1 && rows.contains("only"), "after {command}: {rows:.200}");
+    }
+    Ok(())
+}
+
+#[test]
 #[ignore = "long"]
 fn a_busy_list_that_is_not_paged_is_backed_up() -> Result<()> {
     const ITEMS: i64 = 90;

@@ -39,6 +39,14 @@ pub(super) async fn answer(
     }
     let query = Query::parse(request.uri.query(), &["namespace"])?;
     let only = query.text("namespace")?.map(|it| Scope::named(site, caller, it)).transpose()?;
+    if only.is_none() {
+        // A cut delays the requests of each namespace in it.
+        let names: Vec<String> = site
+            .context
+            .handle
+            .view(|node| node.namespaces().all().map(|it| it.name.clone()).collect());
+        names.iter().try_for_each(|name| Scope::named(site, caller, name).map(drop))?;
+    }
     let asked = Asked::Cut { is_whole: only.is_none() };
     Ok(reply::json(&ask(site, only.map_or(NamespaceId(0), |it| it.id), asked, None).await?))
 }

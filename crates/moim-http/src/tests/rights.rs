@@ -144,7 +144,8 @@ fn every_route_needs_exactly_the_rights_in_its_entry() {
 }
 
 /// The requests that change something other than a namespace: users, libraries, members or the whole cluster.
-const OF_THE_CLUSTER: [&str; 11] = [
+const OF_THE_CLUSTER: [&str; 12] = [
+    "/v1/cuts/",
     "/v1/backup/users",
     "/v1/backup/last",
     "/v1/functions",

@@ -4,7 +4,7 @@ use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Action, BatchId, DiskRoom, Effect, Input, Request};
 use moim_protocol::cut::{CutMessage, PIN_MS, PinWork, Stage, View};
-use moim_protocol::namespace::SCRIPTS;
+use moim_protocol::namespace::{Namespace, SCRIPTS};
 use moim_protocol::rule::Safeguard;
 use moim_state::node_state::Timer;
 use moim_state::pins::Pin;
@@ -96,7 +96,10 @@ impl Node {
         if self.cuts.hold.as_ref().is_some_and(|hold| hold.id == id) {
             return;
         }
-        if self.cuts.hold.is_some() || now_ms < self.cuts.rests_until_mono_ms {
+        if self.cuts.hold.is_some()
+            || now_ms < self.cuts.rests_until_mono_ms
+            || state.pins.by_id.len() >= PINS_MAX
+        {
             return send(leader, id, CutMessage::Busy, state);
         }
         let until_mono_ms = now_ms + u64::from(limit_ms);
@@ -111,9 +114,7 @@ impl Node {
             requests: Vec::new(),
             durable: None,
         }));
-        if self.state.pins.by_id.len() >= PINS_MAX {
-            send(leader, id, CutMessage::Busy, &mut self.state);
-        } else if !self.may_pin() {
+        if !self.may_pin() {
             send(leader, id, CutMessage::Abstains, &mut self.state);
         }
     }
@@ -184,10 +185,9 @@ impl Node {
         let places = trees.places(all().next()?..=all().last()?);
         let roots = places.map(|it: Place| (it, Some(trees.root(it, wall_ms))));
         let roots = roots.chain(self.consensus.positions(state)?);
-        let ids = state.placement.namespaces().every().filter(|&it| self.is_cut(it));
-        // A spare generation has the policy of the current one.
-        let current = ids.filter_map(|id| {
-            let policy = state.placement.policy(id).filter(|it| it.id() == id || id == SCRIPTS)?;
+        let ids = state.placement.namespaces().all().map(Namespace::id).chain([SCRIPTS]);
+        let current = ids.filter(|&id| self.is_cut(id)).filter_map(|id| {
+            let policy = state.placement.policy(id)?;
             Some((policy.origin(), (id, policy.is_consistent())))
         });
         let pin = Pin {

@@ -97,11 +97,12 @@ pub fn create(
     // A wrong name or a missing right is reported before any client has to wait.
     choose_namespaces(database, only)?;
     let is_whole = only.is_none() && !options.keys_only;
-    let shared = is_whole.then(|| read_shared(database)).transpose()?;
+    let read_shared = || is_whole.then(|| read_shared(database)).transpose();
+    read_shared()?;
     let consent =
         Consent { allows_incomplete: options.allow_incomplete, allows_stale: options.allow_stale };
     let created = read_at_one_moment(database, only, (consent, true), job, |cut_ms| {
-        save(database, place, (options, cut_ms), shared.clone(), job)
+        save(database, place, (options, cut_ms), read_shared()?, job)
     })?;
     let backup = &created.backup;
     if backup.complete

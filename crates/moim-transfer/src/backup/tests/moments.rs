@@ -32,6 +32,23 @@ fn a_backup_has_all_of_a_transaction_or_none_even_if_its_cut_is_lost() {
 }
 
 #[test]
+fn a_backup_that_starts_again_has_the_functions_that_preceded_its_keys() {
+    at_every_operation(|world, operations| {
+        let source = Arc::clone(&world.source);
+        world.gate.after(operations, move || {
+            source.restore_functions(b"new library").unwrap();
+            transaction(&source);
+            source.is_cut_lost.set(true);
+        });
+        world.create().unwrap();
+        let has_acted = world.gate.reset();
+        let (saved, current) = (world.contents_of_backup(), world.source.snapshot());
+        assert!(saved.records != current.records || saved.functions == current.functions);
+        has_acted
+    });
+}
+
+#[test]
 fn a_backup_without_a_cut_needs_consent_and_is_marked() {
     let world = World::new();
     world.source.refuses_cuts.set(true);
