@@ -69,8 +69,7 @@ impl NodeState {
             self.placement.owns_place(*place)
                 && table.0.iter().any(|it| it.state == crate::locks::State::Held)
         });
-        let parts =
-            self.locking_parts().map(|(id, _)| id.0).chain(locks.parts.guarded_namespaces());
+        let parts = self.locking_parts().map(|(id, _)| id.0);
         held.map(|(place, ..)| place.namespace).chain(parts).any(is_such)
     }
 

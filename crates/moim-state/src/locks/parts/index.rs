@@ -113,14 +113,6 @@ impl PartIndex {
         later.take_while(move |(other, id)| (*other, id.0) == (hash, namespace)).map(|it| &it.1)
     }
 
-    /// The namespaces of the parts whose writes this replica awaits, or may have missed.
-    pub fn guarded_namespaces(&self) -> impl Iterator<Item = NamespaceId> {
-        self.guards
-            .keys()
-            .filter(|id| self.get(id).is_none_or(|it| !it.locks_keys()))
-            .map(|id| id.0)
-    }
-
     /// Whether this replica may lack the writes of a part that has ended.
     pub fn has_missed(&self, id: &PartId) -> bool {
         self.guards.contains_key(id) && !self.get(id).is_some_and(|it| it.head.state.is_open())
