@@ -201,7 +201,7 @@ mod tests {
             assert!(stalled.gives_way());
             budget.line().newest_first_until = Some(Instant::now() + Duration::from_mins(1));
             drop(stalled);
-            std::future::pending().await
+            std::future::pending::<()>().await;
         };
         tokio::select! {
             biased;

@@ -25,8 +25,8 @@
 //! | `route` | the choice of the protocol that serves a request |
 //! | `pushes` | the places where a pipeline gives blocked clients a turn |
 //! | `program` | read-modify-write commands on one key or several |
+//! | `cut` | the messages that take a view of the cluster at one moment |
 //! | `objects` | the reads of a backup |
-//! | `cut` | a view of the cluster at one moment |
 //! | `listing` | the request for a page of keys, and the page |
 //! | `found` | the result of a read |
 //! | `consistent` | tokens, conditions and watches of consistent namespaces |

@@ -6,7 +6,7 @@ use moim_core::clock::Hlc;
 use moim_core::merkle::{Cell, Place};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::DiskRoom;
-use moim_protocol::cut::View;
+use moim_protocol::api::pin::View;
 
 /// A snapshot of this node's disk, and what the node had only in memory at that moment.
 #[derive(Debug)]

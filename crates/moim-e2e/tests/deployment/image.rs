@@ -15,8 +15,8 @@ pub(crate) fn build(host: &Host, program: &Path, tag: &str) -> Result<()> {
     ["jq", "readelf", "umoci"].into_iter().try_for_each(needs::program)?;
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let script = format!(
-        r#"mkdir -p images; install -D '{}' root/usr/local/bin/moim
-           '{}' root {tag} unknown {architecture} images/moim-{tag}.tar; rm -r root"#,
+        r"mkdir -p images; install -D '{}' root/usr/local/bin/moim
+           '{}' root {tag} unknown {architecture} images/moim-{tag}.tar; rm -r root",
         program.display(),
         checkout().join("scripts/image").display()
     );

@@ -2,6 +2,7 @@
 //! requests and outcomes that they carry.
 
 mod node_api;
+pub mod pin;
 
 use std::collections::BTreeSet;
 
@@ -133,7 +134,7 @@ pub enum Effect {
     /// Like [`Self::List`], but read the summaries of objects instead of their values.
     ListSummaries(ReadId, Box<SummaryRead>),
     /// Take, read or drop the pin of a cut.
-    Pin(Box<crate::cut::PinWork>),
+    Pin(Box<pin::PinWork>),
     /// Send a message to a peer, in order. Without an open connection, drop it; the node learns of
     /// the closed connection separately.
     Send(NodeId, Message),

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use moim_protocol::Input;
 use moim_protocol::api::BatchId;
-use moim_protocol::cut::View;
+use moim_protocol::api::pin::View;
 use moim_protocol::group_commit::{Pacing, Saturation, has_vote};
 use moim_storage::{Batch, Durability, Engine, StorageError, Write};
 use parking_lot::{Condvar, Mutex, MutexGuard};

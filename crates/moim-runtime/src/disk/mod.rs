@@ -35,8 +35,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_protocol::Input;
+use moim_protocol::api::pin::PinWork;
 use moim_protocol::api::{BatchId, ReadId};
-use moim_protocol::cut::PinWork;
 use moim_protocol::summary::SummaryRead;
 use moim_storage::{Batch, Durability, Engine, Family};
 

@@ -36,7 +36,7 @@ pub(super) enum Read {
     Load(Load),
     List { id: ReadId, family: Family, from: Bytes, to: Bytes, limit: usize },
     Summaries(ReadId, SummaryRead),
-    Pin(Box<moim_protocol::cut::PinRead>),
+    Pin(Box<moim_protocol::api::pin::PinRead>),
 }
 
 /// A read of one key.

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use moim_node::Node;
+use moim_protocol::api::pin::PinWork;
 use moim_protocol::api::{ListedPage, ReadId};
-use moim_protocol::cut::PinWork;
 use moim_protocol::membership::Hello;
 use moim_protocol::message::fence::FenceMessage;
 use moim_protocol::message::wide::WideMessage;

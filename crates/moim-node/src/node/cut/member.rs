@@ -2,8 +2,9 @@
 
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::api::pin::{PinWork, View};
 use moim_protocol::api::{Action, BatchId, DiskRoom, Effect, Input, Request};
-use moim_protocol::cut::{CutMessage, PIN_MS, PinWork, Stage, View};
+use moim_protocol::cut::{CutMessage, PIN_MS, Stage};
 use moim_protocol::namespace::{Namespace, SCRIPTS};
 use moim_protocol::rule::Safeguard;
 use moim_state::node_state::Timer;

@@ -1,4 +1,4 @@
-//! Reads objects from a pin. These reads may block, so the server runs them on its reader threads.
+//! Reads objects from a pin of a [cut](crate::cut). These reads may block, so the server runs them on its reader threads.
 //!
 //! The node's cache and volumes follow the current data, so a read uses neither. It opens each large collection from the pin.
 
@@ -15,7 +15,7 @@ use moim_core::object::paged::{Miss, PageSource, Pager, Shape, Volume, attempt};
 use moim_core::object::{Assembly, Collection, Object};
 use moim_storage::{Family, PageLimit, Snapshot};
 
-use crate::api::{Input, ReadId, ReplicaError};
+use crate::api::{BatchId, Input, ReadId, ReplicaError};
 use crate::keyspace;
 use crate::message::{OpId, clamp_limit};
 use crate::objects::{Answer, Listed, Listing, Part, Span};
@@ -23,6 +23,17 @@ use crate::stored::StoredObject;
 
 /// A listing ends once its objects have this many bytes.
 const LISTING_BYTES: usize = 2 << 20;
+
+/// Work on a pin that must not run on the node's thread.
+#[derive(Debug)]
+pub enum PinWork {
+    /// [Fill](View::fill) the view with a snapshot that has this batch, and no later one.
+    Take(BatchId, View),
+    /// [Run](PinRead::run) the read, and pass its result to the node.
+    Read(PinRead),
+    /// Drop the view. That can free much memory, and delete files.
+    Drop(View),
+}
 
 /// A snapshot of a node's disk. It is empty until the disk has applied the batches that belong to it.
 #[derive(Clone, Debug, Default)]

@@ -1,16 +1,9 @@
 //! A *cut* is a view of the cluster at one moment. Each member keeps its part of it as a *pin*, which is a snapshot of its disk.
 //! `moim-node/src/node/cut` has the protocol.
-//!
-//! | file | contents |
-//! |---|---|
-//! | `view` | reading a pin, outside the node's thread |
-
-mod view;
 
 use moim_core::{NamespaceId, NodeId};
 
-pub use self::view::{PinRead, View};
-use crate::api::BatchId;
+use crate::ids::OpId;
 use crate::objects::Question;
 
 /// How long a pin lasts unless it is renewed, in milliseconds.
@@ -43,8 +36,8 @@ pub enum CutMessage {
     Abstains,
     /// Keep the pin for this many milliseconds.
     Keep(u32),
-    /// Answer from the pin, with an [`ObjectsReply`](crate::message::OverviewMessage::ObjectsReply).
-    Ask(crate::message::OpId, Question),
+    /// Answer from the pin, with an `ObjectsReply`.
+    Ask(OpId, Question),
 }
 
 /// The steps of taking a cut, in their order.
@@ -56,15 +49,4 @@ pub enum Stage {
     Pin,
     /// See [`CutMessage::Release`].
     Release,
-}
-
-/// Work on a pin that must not run on the node's thread.
-#[derive(Debug)]
-pub enum PinWork {
-    /// [Fill](View::fill) the view with a snapshot that has this batch, and no later one.
-    Take(BatchId, View),
-    /// [Run](PinRead::run) the read, and pass its result to the node.
-    Read(PinRead),
-    /// Drop the view. That can free much memory, and delete files.
-    Drop(View),
 }
