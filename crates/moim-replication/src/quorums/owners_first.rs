@@ -79,7 +79,7 @@ impl WriteOp {
         witnesses(&self.admitted, state).next().is_some()
     }
 
-    /// Sends a superseded write again if a short outage may have lost it: when its awaited owners return, and after each timeout.
+    /// Sends a superseded write again if a short outage may have lost it: when its awaited owners return, and at intervals.
     pub(super) fn repeat_after_outage(&mut self, id: OpId, state: &mut NodeState) {
         let own = state.own();
         let peers = || self.votes.awaited().filter(move |&owner| owner != own);
@@ -87,10 +87,10 @@ impl WriteOp {
             state.now.mono_ms.saturating_sub(2 * u64::from(state.options.ping_interval_ms));
         let is_silent = peers().any(|owner| state.peers.is_silent_since(owner, since_ms));
         // An owner that can send but not receive is never silent.
-        let timeouts = u64::from(self.repeats.superseded) + 1;
-        let interval_ms = u64::from(state.options.request_timeout_ms)
+        let intervals = u64::from(self.repeats.superseded) + 1;
+        let interval_ms = u64::from(state.options.silence_ms)
             + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64;
-        let is_overdue = self.asked_mono_ms + timeouts * interval_ms < state.now.mono_ms;
+        let is_overdue = self.asked_mono_ms + intervals * interval_ms < state.now.mono_ms;
         if (self.repeats.was_silent || is_overdue)
             && !is_silent
             && !self.uses_margin

@@ -232,11 +232,12 @@ impl Peers {
         }
     }
 
-    /// Records that a request to a peer timed out after `waited_ms`. It does not count if the peer has returned meanwhile,
-    /// because the outage has then lost it.
+    /// Records that a request to a peer timed out after `waited_ms`. It does not count if the peer has returned meanwhile
+    /// or has just sent a message, because an earlier outage has then lost it.
     pub(crate) fn missed(&mut self, node: NodeId, waited_ms: u32, mono_ms: u64, options: &Options) {
         if let Some(peer) = self.by_id.get_mut(&node)
             && (peer.state != PeerState::Up || peer.since_mono_ms + u64::from(waited_ms) <= mono_ms)
+            && peer.heard_mono_ms + u64::from(options.ping_interval_ms) <= mono_ms
         {
             peer.missed = peer.missed.saturating_add(1);
             peer.judge(mono_ms, options);
@@ -437,7 +438,9 @@ mod tests {
         assert_eq!(miss_many(&mut peers, 4_000), PeerState::Skipped);
         peers.heard(node, 4_100, &options);
         assert_eq!(miss_many(&mut peers, 5_000), PeerState::Up);
-        assert_eq!(miss_many(&mut peers, 8_000), PeerState::Skipped);
+        peers.heard(node, 7_950, &options);
+        assert_eq!(miss_many(&mut peers, 8_000), PeerState::Up);
+        assert_eq!(miss_many(&mut peers, 9_000), PeerState::Skipped);
     }
 
     /// Nodes 2 and 3, connected at time 0.
