@@ -6,7 +6,7 @@
 #
 # BUILD_IMAGE needs Rust, a C compiler and Debian's layout. BASE_IMAGE can also be an image with the same or a later glibc, such as
 # debian:bookworm-slim if you want a shell.
-ARG BUILD_IMAGE=rust:1.95-bookworm
+ARG BUILD_IMAGE=rust:1.100-bookworm
 ARG BASE_IMAGE=scratch
 
 FROM ${BUILD_IMAGE} AS build

@@ -32,7 +32,7 @@ from workloads import KINDS, LOADS, NODES, Load
 MARKERS = "<!-- costs: begin -->", "<!-- costs: end -->"
 MOIM, LEASES, VALKEY, KVROCKS = STORES = ("Moim", "with leases", "Valkey", "Kvrocks")
 JOBS = "BullMQ job"
-NPM_PACKAGES = ["bullmq@6.9.0", "ioredis@6.2.0"]
+NPM_PACKAGES = ["bullmq@6.9.14", "ioredis@6.2.0"]
 JOBS_PROGRAM = os.path.join(os.path.dirname(os.path.abspath(__file__)), "jobs.js")
 # BullMQ needs a database whose keys share a slot.
 JOBS_DATABASE = 1

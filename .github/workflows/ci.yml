@@ -19,12 +19,15 @@ jobs:
     timeout-minutes: 90
     # The scripts install missing packages only as root, which is the user of this container.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Some tests wait until a killed server is gone, which needs a process that reaps orphans.
       options: --init
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run

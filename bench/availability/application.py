@@ -99,7 +99,6 @@ class Application:
         # The users of this region are sent to the other one. So are the requests that fail there.
         self.closed_region: str | None = None
         self.relays = {region: start_relays(cluster, region, libraries) for region in REGIONS}
-        # In Python 3.11, `SimpleQueue.get` can wait forever if its timeout is very short.
         self.outcomes: queue.Queue[dict[str, Any]] = queue.Queue()
         for relay in itertools.chain(*self.relays.values()):
             threading.Thread(target=relay.forward, args=[self.outcomes], daemon=True).start()

@@ -56,7 +56,7 @@ class Request:
     # Whether the write has certainly taken effect.
     is_certain: bool = False
 
-    def must_see(self, write: "Request") -> bool:
+    def must_see(self, write: Request) -> bool:
         is_delivered = write.region == self.region or write.ended_s <= self.horizon_s
         return write.is_certain and write.ended_s <= self.sent_s and is_delivered
 

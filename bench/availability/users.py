@@ -32,7 +32,7 @@ class Step:
 
 
 # After each step, the visit learns whether the request has succeeded and found its session.
-Visit = Generator[Step, bool, None]
+Visit = Generator[Step, bool]
 
 
 class Users:

@@ -54,13 +54,13 @@ class Host:
         finally:
             check(LIBC.setns(self.hub, CLONE_NEWNET))
 
-    def cut(self, other: "Host") -> None:
+    def cut(self, other: Host) -> None:
         """Drops all packets between two hosts. The senders get no error, as with a failed switch."""
         for sender, receiver in ((self, other), (other, self)):
             with sender.entered():
                 ip(f"neighbour replace {receiver.address} lladdr {UNUSED_MAC} nud permanent dev eth0")
 
-    def heal(self, other: "Host") -> None:
+    def heal(self, other: Host) -> None:
         for sender, receiver in ((self, other), (other, self)):
             with sender.entered():
                 ip(f"neighbour delete {receiver.address} dev eth0")

@@ -6,7 +6,6 @@ import select
 import socket
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 import costs
 from alternatives import Kvrocks
@@ -27,7 +26,6 @@ FAILURES = b"-", b"$-1", b"*0"
 
 # The bytes to send, the number of lines in the reply, and whether the request writes.
 Request = tuple[bytes, int, bool]
-Result = TypeVar("Result")
 
 
 class Stuck(Trouble):
@@ -108,7 +106,7 @@ class Client:
         return bool(events)
 
 
-def repeat_if_stuck(run: Callable[[], Result]) -> Result:
+def repeat_if_stuck[Result](run: Callable[[], Result]) -> Result:
     for _ in range(costs.STALLED_RUNS_MAX):
         with contextlib.suppress(Stuck):
             return run()

@@ -28,7 +28,7 @@ class Data:
     field_bytes: int
 
     @staticmethod
-    def of_size(table: str, size_bytes: int, field_bytes: int) -> "Data":
+    def of_size(table: str, size_bytes: int, field_bytes: int) -> Data:
         return Data(table, math.ceil(size_bytes / FIELDS / field_bytes), field_bytes)
 
 

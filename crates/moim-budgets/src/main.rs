@@ -82,7 +82,7 @@ fn print(load: &Load, counts: &Counts, stages: &Stages, recorded: &Recorded) {
             format!("{} {}", rounded(aim), if value <= aim { "met" } else { "missed" })
         };
         let aims: Vec<_> = load.aims.iter().filter(|aim| aim.0 == count).map(verdict).collect();
-        let old = old.map(rounded).unwrap_or_default();
+        let old = old.map_or_default(rounded);
         let (name, value) = (count.name(), rounded(value));
         let line = format!("  {name:26}{value:>12}{old:>12}{change:>10}  {}", aims.join(", "));
         println!("{}", line.trim_end());

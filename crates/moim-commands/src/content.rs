@@ -35,9 +35,7 @@ impl Content {
                 let bitmap = Bitmap::of(contents.clone()).unwrap_or_default();
                 Self::String(bitmap.read(0..bitmap.len()).into())
             }
-            Kind::Counter => {
-                Self::String(contents.at(0).map(|it| it.value().clone()).unwrap_or_default())
-            }
+            Kind::Counter => Self::String(contents.at(0).map_or_default(|it| it.value().clone())),
             Kind::Set => Self::Set(elements.map(|member| member.name().clone()).collect()),
             Kind::Stream => Self::Stream(Stream::of(contents.clone()).unwrap_or_default()),
             Kind::Hash => {

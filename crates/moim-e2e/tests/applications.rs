@@ -210,7 +210,7 @@ fn bee_queue_runs_jobs_with_delays_and_retries() -> Result<()> {
 #[test]
 #[ignore = "release"]
 fn node_resque_runs_queues_schedules_and_failures() -> Result<()> {
-    run_node(&["node-resque@9.7.1"], "with_node_resque.js")
+    run_node(&["node-resque@9.8.0"], "with_node_resque.js")
 }
 
 #[test]

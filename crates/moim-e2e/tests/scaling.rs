@@ -87,7 +87,7 @@ fn grow_and_shrink(keys: u32, stages: &[RangeInclusive<u16>]) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn growing_to_five_servers_moves_little_data_and_spreads_the_work() -> Result<()> {
-    grow_and_shrink(5_000, &[4..=5])
+    grow_and_shrink(5_000, std::slice::from_ref(&(4..=5)))
 }
 
 #[test]

@@ -66,7 +66,7 @@ pub(super) async fn describe_status(
         uptime_ms: u64::try_from(site.context.started.elapsed().as_millis()).unwrap_or(u64::MAX),
         time_ms: Some(site.context.handle.now().wall_ms),
         ring_change: ring_change::under_way(site),
-        local: shards[own].as_ref().map(|shard| shard.local.clone()).unwrap_or_default(),
+        local: shards[own].as_ref().map_or_default(|shard| shard.local.clone()),
         losses: site.context.handle.view(|node| losses(node, server.time_ms)),
         replication_lag_ms: moim_api::lag::highest(
             shards.iter().flatten().flat_map(|it| it.local.replication_lag_ms.clone()),
@@ -160,7 +160,7 @@ fn local(site: &Site, engine: &EngineStats, names_clients: bool) -> Local {
         site.rates.borrow().per_second();
     let (disk_available_bytes, disk_size_bytes) = (site.context.disk_space)();
     let redis = site.context.redis.upgrade();
-    let clients = redis.as_ref().map(|redis| redis.stats()).unwrap_or_default();
+    let clients = redis.as_ref().map_or_default(|redis| redis.stats());
     let used = redis.and_then(|redis| Some(redis.memory.get()?.used(clients.buffers_bytes)));
     let parts = used.iter().flat_map(Used::parts);
     Local {

@@ -229,7 +229,7 @@ impl Site {
     /// HTTP addresses of all members, this one included; nodes of one server have the same.
     pub(super) fn http_addresses(&self) -> Vec<String> {
         let mut addresses: Vec<String> = self.context.handle.view(|node| {
-            let members = node.record().map(|record| record.members.as_slice()).unwrap_or_default();
+            let members = node.record().map_or_default(|record| record.members.as_slice());
             let others = members.iter().map(|member| member.http_address.clone());
             others.chain([node.info().http_address.clone()]).collect()
         });

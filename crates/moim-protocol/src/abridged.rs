@@ -25,7 +25,7 @@ use crate::stored::StoredObject;
 const ELEMENTS_OF_SHORTEST: usize = 16;
 
 /// Returns the places of an object's values.
-fn values(object: &StoredObject, element_bytes_min: usize) -> Option<SmallVec<[Range<usize>; 1]>> {
+fn values(object: &StoredObject, element_bytes_min: usize) -> Option<SmallVec<Range<usize>, 1>> {
     match &object.header {
         Header::Lww(version) => {
             version.value()?;

@@ -148,7 +148,7 @@ impl SlotTable {
         let serial = previous.map_or(1, |table| table.serial + 1);
         let mut leaders = Vec::new();
         let mut is_own = Vec::new();
-        let mut last_led = previous.map(|table| table.last_led.clone()).unwrap_or_default();
+        let mut last_led = previous.map_or_default(|table| table.last_led.clone());
         let orders = local.namespaces(|all| slot_order::orders(record, ring, all.by_name("0")));
         last_led.resize(orders.len(), 0);
         for (mut order, last_led) in orders.into_iter().zip(&mut last_led) {
@@ -256,7 +256,7 @@ fn node_epochs(
     epoch: u64,
     previous: Option<&SlotTable>,
 ) -> VecMap<NodeId, u64> {
-    let mut unchanged = previous.map(|table| table.node_epochs.clone()).unwrap_or_default();
+    let mut unchanged = previous.map_or_default(|table| table.node_epochs.clone());
     let before = previous.map_or(&[][..], |table| &table.leaders);
     for (old, new) in before.iter().zip(leaders).filter(|(old, new)| old != new) {
         unchanged.remove(old);

@@ -176,7 +176,7 @@ impl LocalNode {
 
     /// The keyspace notifications that are switched on in a namespace.
     pub fn events_of(&self, namespace: NamespaceId) -> Classes {
-        self.record(|record| record.map(|it| it.events_of(namespace)).unwrap_or_default())
+        self.record(|record| record.map_or_default(|it| it.events_of(namespace)))
     }
 
     /// Publishes an event, if its class is switched on.

@@ -142,7 +142,7 @@ impl Clients {
         let closed = Rc::clone(&close_http);
         let counted = Rc::downgrade(&server);
         let stats = move || {
-            let clients = counted.upgrade().map(|server| server.stats()).unwrap_or_default();
+            let clients = counted.upgrade().map_or_default(|server| server.stats());
             [ledger.metrics(clients.buffers_bytes), clients.metrics()].concat()
         };
         let context =

@@ -41,6 +41,6 @@ pub(super) async fn watch(handle: NodeHandle) {
 }
 
 fn name_of(job: &TransferView) -> String {
-    let peer = job.peer.map(|peer| format!(" with node {peer}")).unwrap_or_default();
+    let peer = job.peer.map_or_default(|peer| format!(" with node {peer}"));
     format!("{} job{peer}", job.reason.name())
 }

@@ -163,11 +163,7 @@ pub(crate) fn elements_of(layout: Layout, outcome: &Outcome) -> Option<Vec<u64>>
         }
         Outcome::Found(found) => {
             let contents = found.collection.as_ref().map(Collection::contents);
-            Some(
-                contents
-                    .map(|contents| elements_of_contents(layout, &contents))
-                    .unwrap_or_default(),
-            )
+            Some(contents.map_or_default(|contents| elements_of_contents(layout, &contents)))
         }
         _ => None,
     }

@@ -5,11 +5,11 @@ use moim_core::quorum::{COPIES_MAX, Level};
 use smallvec::SmallVec;
 
 /// The owners of a key in order of preference. For most namespaces they fit inline, without an allocation.
-pub type Owners = SmallVec<[NodeId; 4]>;
+pub type Owners = SmallVec<NodeId, 4>;
 
 /// For each data centre, a bit mask that selects its owners from the list of all owners. This node's data centre comes
 /// first, even if it has no owners. The list is empty if the namespace does not set its copies per data centre.
-pub type Centres = SmallVec<[u32; 2]>;
+pub type Centres = SmallVec<u32, 2>;
 
 const _: () =
     assert!(2 * COPIES_MAX as u32 <= u32::BITS, "every current and next owner needs a bit");
@@ -83,7 +83,7 @@ impl OwnerSets {
     /// Returns the groups in which a level must be reached separately. A local level uses the owners in this node's
     /// data centre, and `EACH_QUORUM` uses one group per data centre. Other levels, or a data centre without owners,
     /// use all owners.
-    pub fn voters_for(self, level: Level, centres: &Centres) -> SmallVec<[Voters; 1]> {
+    pub fn voters_for(self, level: Level, centres: &Centres) -> SmallVec<Voters, 1> {
         let all = self.voters();
         let among =
             |&centre: &u32| Voters { in_force: all.in_force & centre, next: all.next & centre };
@@ -106,7 +106,7 @@ pub(crate) fn nearest_first(
     centre: u32,
 ) -> (Owners, OwnerSets) {
     let is_next = |at: usize| sets.next >> at & 1;
-    let mut order: SmallVec<[usize; 4]> = (0..owners.len()).collect();
+    let mut order: SmallVec<usize, 4> = (0..owners.len()).collect();
     order.sort_by_key(|&at| (at >= usize::from(sets.in_force), centre >> at & 1 == 0));
     let next: u32 = order.iter().enumerate().map(|(place, &at)| is_next(at) << place).sum();
     debug_assert_eq!(count(next), count(sets.next), "reordering changed the next owners");
@@ -198,7 +198,7 @@ mod tests {
         // Owners 0 to 2 are in this data centre. Owners 3 and 4 are in another, where 5 is a next
         // owner.
         let sets = OwnerSets { in_force: 5, next: 0b10_1111 };
-        let centres = Centres::from_slice(&[0b00_0111, 0b11_1000]);
+        let centres = Centres::from(&[0b00_0111, 0b11_1000]);
         let groups = |level: Level| {
             let needed = |voters: Voters| voters.threshold(|copies| level.resolve(copies));
             let voters = sets.voters_for(level, &centres).into_iter();
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(groups(Level::LocalQuorum), [(3, 2)]);
         assert_eq!(groups(Level::EachQuorum), [(3, 2), (2, 3)], "two of each pair");
         assert_eq!(groups(Level::Quorum), [(5, 4)]);
-        let nowhere = Centres::from_slice(&[0, 0b1_1111]);
+        let nowhere = Centres::from(&[0, 0b1_1111]);
         let voters = OwnerSets::at_rest(5).voters_for(Level::LocalOne, &nowhere);
         assert_eq!(voters[0].count(), 5, "without local owners, all owners count");
     }

@@ -24,7 +24,7 @@ pub(crate) fn command() -> clap::Command {
     for (title, names) in GROUPS {
         lines.push(format!("  ── {title} ──"));
         for command in names.split(' ').filter_map(|name| root.find_subcommand(name)) {
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = command.get_about().map_or_default(ToString::to_string);
             let sentence = about.split(". ").next().unwrap_or_default();
             lines.push(format!("  {:<11}  {sentence}", command.get_name()));
         }

@@ -73,7 +73,7 @@ fn added_elements_give_the_bytes_and_counts_of_redis() {
         assert_eq!(run_on(&[&string], "PFCOUNT a"), (Reply::Integer(count), None));
         assert_eq!(run_on(&[&string], &pfadd_line(0..elements)), (Reply::Integer(0), None));
         let in_two_steps = run_on(&[&sketch_of(0..elements / 2)], &pfadd_line(0..elements)).1;
-        assert_eq!(in_two_steps, Some(string).filter(|_| elements > 0));
+        assert_eq!(in_two_steps, (elements > 0).then_some(string));
     }
 }
 

@@ -29,7 +29,7 @@ fn run(code: &Code, keys: &mut Keys) -> Result<String, Unfinished> {
 /// Each edit as `key=value`, with `!` if it is independent and `?` if it changed nothing.
 fn edits(keys: Keys) -> Vec<String> {
     let show = |Edit { key, value, independent, changed, .. }| {
-        let value = value.into_string().map(|value| value.bytes).unwrap_or_default();
+        let value = value.into_string().map_or_default(|value| value.bytes);
         let marks =
             [(independent, "!"), (!changed, "?")].map(|(on, mark)| if on { mark } else { "" });
         format!("{}={}{}", shown(&key), shown(&value), marks.concat())

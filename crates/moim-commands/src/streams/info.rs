@@ -43,10 +43,7 @@ pub(super) fn stream(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
         ("last-generated-id", id_reply(counters.last_id)),
         ("max-deleted-entry-id", id_reply(counters.max_deleted_id)),
         ("entries-added", Reply::count(counters.entries_added)),
-        (
-            "recorded-first-entry-id",
-            id_reply(stream.iter().next().map(Entry::id).unwrap_or_default()),
-        ),
+        ("recorded-first-entry-id", id_reply(stream.iter().next().map_or_default(Entry::id))),
     ];
     let fields = general.into_iter().chain(details);
     Ok(Reply::Map(fields.map(|(name, value)| (Reply::word(name), value)).collect()))

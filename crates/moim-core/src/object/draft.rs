@@ -73,7 +73,8 @@ impl Draft {
         version.item = self.item();
         let Self(mut bytes) = self;
         version.content = Content::Value(());
-        put_lww_header(&mut &mut bytes[..LWW_HEADER_BYTES], &version);
+        let mut header = &mut bytes[..LWW_HEADER_BYTES];
+        put_lww_header(&mut header, &version);
         (Object::Lww(version), bytes.freeze())
     }
 }

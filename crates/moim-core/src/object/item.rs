@@ -66,7 +66,7 @@ impl<V> Version<V> {
     /// part of it.
     pub fn implied_nonce(&self) -> u32 {
         let mut bytes = [0; super::encoding::IDENTITY_BYTES];
-        super::encoding::put_stamp(&mut &mut bytes[..], self.stamp());
+        super::encoding::put_stamp(&mut bytes.as_mut_slice(), self.stamp());
         nonce_from(xxhash_rust::xxh3::xxh3_64(&bytes))
     }
 }

@@ -121,7 +121,7 @@ class Watcher:
         self.position = position
         self.value = 0
 
-    def follow(self, read: Callable[["Watcher", int], None], ports: list[int]) -> None:
+    def follow(self, read: Callable[[Watcher, int], None], ports: list[int]) -> None:
         for port in itertools.cycle(ports):
             if self.value >= last_value:
                 return

@@ -51,7 +51,7 @@ impl Browser {
     /// Starts a browser that also trusts the certificate authorities in this PEM text.
     pub(crate) fn trusting(cluster: &Cluster, pem: &str) -> Result<Self> {
         needs::program("chromedriver")?;
-        let axe = needs::node_modules(&["axe-core@4.14.1"])?.join("axe-core/axe.min.js");
+        let axe = needs::node_modules(&["axe-core@4.14.2"])?.join("axe-core/axe.min.js");
         let driver = Background::start(cluster.command("chromedriver").arg("--port=0"))?;
         let address = eventually("chromedriver prints its port", || {
             let output = driver.stdout()?;
@@ -106,7 +106,7 @@ impl Browser {
     /// Answers the next password prompts with these `NAME:PASSWORD` pairs. The program prints a line for each prompt.
     pub(crate) fn answer_prompts(&self, cluster: &Cluster, logins: &[&str]) -> Result<Background> {
         let mut node = cluster.command("node");
-        node.env("NODE_PATH", needs::node_modules(&["ws@8.18.3"])?);
+        node.env("NODE_PATH", needs::node_modules(&["ws@8.23.4"])?);
         node.arg(needs::client_file("password_prompt.js")).arg(&self.debugger).args(logins);
         let mut program = Background::start(&mut node)?;
         wait_until("the prompts are watched", || {

@@ -157,7 +157,7 @@ pub(super) async fn restore(
         }
         return Ok(reply::empty(StatusCode::NO_CONTENT));
     }
-    Ok(reply::json(&mark(site, scope).map(shown).unwrap_or_default()))
+    Ok(reply::json(&mark(site, scope).map_or_default(shown)))
 }
 
 async fn begin_restore(site: &Site, scope: &Scope, wanted: RestoreMark) -> Result<(), Refusal> {

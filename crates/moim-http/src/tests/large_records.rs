@@ -107,7 +107,7 @@ fn a_key_keeps_its_value_until_a_large_value_has_replaced_it() {
         assert!(!send(server, namespace, &list(1_000..1_640)).await);
         let found = read(server, namespace, "").await;
         assert_eq!(found.len(), 1);
-        assert!(content_of(&found[&b"k"[..]]) == content_of(&list(0..640)));
+        assert_eq!(content_of(&found[&b"k"[..]]), content_of(&list(0..640)));
         finish(server, namespace, &list(2_000..2_640)).await;
         assert_eq!(finish(server, namespace, &list(3_000..3_256)).await, 1);
     });

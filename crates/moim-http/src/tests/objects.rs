@@ -320,7 +320,7 @@ fn a_cut_keeps_the_keys_of_its_moment_until_it_ends() {
                 server.ask(&format!("POST /v1/cuts?namespace={namespace}"), "", "").await.json();
             let id = cut["id"].as_str().unwrap();
             post(&server, namespace, &new).await;
-            assert!(read(&server, namespace, &format!("cut={id}")).await == before);
+            assert_eq!(read(&server, namespace, &format!("cut={id}")).await, before);
             server.get(&format!("/v1/objects/1?cut={id}")).await.problem(410, "gone");
             assert_eq!(server.ask(&format!("DELETE /v1/cuts/{id}"), "", "").await.status, 204);
             server.get(&format!("/v1/objects/{namespace}?cut={id}")).await.problem(410, "gone");

@@ -39,7 +39,7 @@ impl World {
         };
         let fate = if removal.is_excluded { "fenced" } else { "removed" };
         let stage = if removal.is_done { "done" } else { "not done" };
-        let wait = removal.wait.map(|wait| format!(" ({wait})")).unwrap_or_default();
+        let wait = removal.wait.map_or_default(|wait| format!(" ({wait})"));
         format!(
             "{fate}, {stage}{wait}: {} objects handed over, keeps {} only copies and {} that may be newer",
             removal.handed_over, removal.kept_only_copies, removal.kept_newer_copies

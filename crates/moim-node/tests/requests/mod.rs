@@ -121,19 +121,7 @@ impl World {
                 let disputed = page.partitions.iter().filter(|partition| !partition.agreed).count();
                 format!("{values} in {} partitions, {disputed} disputed", page.partitions.len())
             }
-            Outcome::Objects(objects) => match *objects {
-                Objects::Cut { id, .. } => {
-                    self.last_cut = Some(id);
-                    "taken".to_owned()
-                }
-                Objects::Chunk(chunk) if chunk.entries.is_empty() => "(no keys)".to_owned(),
-                Objects::Chunk(chunk) => {
-                    let values =
-                        chunk.entries.iter().map(|(_, it)| it.versions[0].value().cloned());
-                    strings(&values.collect::<Vec<_>>())
-                }
-                other => format!("{other:?}"),
-            },
+            Outcome::Objects(objects) => self.show_objects(*objects),
             Outcome::Confirmed => "confirmed".to_owned(),
             Outcome::Heat(members) => heat(members),
             Outcome::Failed(Failure::Unavailable { level, needed, got, missing, .. }) => {
@@ -142,6 +130,21 @@ impl World {
                 format!("unavailable: {level} needs {needed}, got {got}; {}", missing.join(", "))
             }
             Outcome::Failed(failure) => format!("failed: {failure:?}"),
+        }
+    }
+
+    fn show_objects(&mut self, objects: Objects) -> String {
+        match objects {
+            Objects::Cut { id, .. } => {
+                self.last_cut = Some(id);
+                "taken".to_owned()
+            }
+            Objects::Chunk(chunk) if chunk.entries.is_empty() => "(no keys)".to_owned(),
+            Objects::Chunk(chunk) => {
+                let values = chunk.entries.iter().map(|(_, it)| it.versions[0].value().cloned());
+                strings(&values.collect::<Vec<_>>())
+            }
+            other => format!("{other:?}"),
         }
     }
 

@@ -216,7 +216,7 @@ impl ClusterRecord {
             return Classes::default();
         }
         let origin = self.replacements.current.origin_of(namespace);
-        origin.map(|origin| self.events_at(origin)).unwrap_or_default()
+        origin.map_or_default(|origin| self.events_at(origin))
     }
 
     /// Like [`Self::events_of`], for the namespace with this origin.

@@ -43,7 +43,7 @@ pub enum Limit {
 }
 
 /// Subscribers in the order of their ids. Most names have one, which then needs no allocation.
-type SortedIds = SmallVec<[SubscriberId; 2]>;
+type SortedIds = SmallVec<SubscriberId, 2>;
 
 /// The subscriptions of one node, by name and by subscriber.
 #[derive(Debug, Default)]

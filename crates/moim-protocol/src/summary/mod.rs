@@ -63,7 +63,7 @@ pub struct Summary {
     pub is_logged: bool,
     /// The stamp, deadline and content of each version, and the bytes of its value. A collection
     /// has one version, whose bytes include the head and all elements.
-    pub versions: SmallVec<[(Version<()>, u64); 1]>,
+    pub versions: SmallVec<(Version<()>, u64), 1>,
     /// The encoded object, if it is small enough to be stored as its own summary.
     pub whole: Option<Bytes>,
 }

@@ -241,7 +241,7 @@ fn update(reader: &mut Reader) -> Result<Update, DecodeError> {
                 _ => return Err(DecodeError::Invalid("condition")),
             };
             let changes_expiry = reader.u8("expiry")? != 0;
-            let expiry = Some(expiry(reader)?).filter(|_| changes_expiry);
+            let expiry = changes_expiry.then_some(expiry(reader)?);
             Ok(Update::Set { value: reader.slice("value")?, expiry, condition })
         }
         _ => Err(DecodeError::Invalid("update")),

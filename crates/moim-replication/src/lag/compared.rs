@@ -79,7 +79,7 @@ fn of_partition(
         let since = state.completeness.comparisons.equal_at(owner, partition, state.passed_ms());
         since.and_then(|it| state.mono_ms_before(it)).map_or(Moment::NEVER, Moment::at)
     };
-    let all: SmallVec<[_; 9]> = owners.iter().map(|&owner| (owner, with(owner))).collect();
+    let all: SmallVec<_, 9> = owners.iter().map(|&owner| (owner, with(owner))).collect();
     let with_quorums_of = |is_voter: &dyn Fn(NodeId) -> bool| {
         let times = all.iter().filter(|(owner, _)| is_voter(*owner)).map(|&(_, time)| time);
         let copies = u8::try_from(times.clone().count()).ok().filter(|&it| it > 0)?;
@@ -110,7 +110,7 @@ fn complete(partition: Partition, state: &NodeState) -> Moment {
 
 /// Returns the time at this position, which counts from 1.
 fn nth_earliest(times: impl Iterator<Item = Moment>, position: usize) -> Option<Moment> {
-    let mut times: SmallVec<[Moment; 9]> = times.collect();
+    let mut times: SmallVec<Moment, 9> = times.collect();
     times.sort_unstable();
     times.get(position.checked_sub(1)?).copied()
 }

@@ -106,7 +106,7 @@ impl Metering {
         let has_one_slot = state.placement.policy(id).and_then(Namespace::only_slot).is_some();
         let partitions = if has_one_slot { 1 } else { state.placement.partition_count().into() };
         let (reported, meter) = (sum(|it| it.partitions), state.limits.meters.get(&id));
-        let own = meter.map(|it| it.traffic).unwrap_or_default();
+        let own = meter.map_or_default(|it| it.traffic);
         NamespaceUsage {
             keys: scaled(sum(|it| it.keys), partitions, reported),
             bytes: scaled(sum(|it| it.bytes), partitions, reported),
@@ -138,7 +138,7 @@ impl Metering {
             (
                 id,
                 UsageReport {
-                    traffic: state.limits.meters.get(&id).map(|it| it.traffic).unwrap_or_default(),
+                    traffic: state.limits.meters.get(&id).map_or_default(|it| it.traffic),
                     ..sizes
                 },
             )

@@ -119,7 +119,7 @@ impl Quorums {
     pub(super) fn write_back(
         admitted: &AdmittedRequest,
         state: &NodeState,
-    ) -> SmallVec<[(Voters, u8); 1]> {
+    ) -> SmallVec<(Voters, u8), 1> {
         let groups = admitted.sets.voters_for(admitted.r, &admitted.centres);
         if !admitted.is_strong(groups[0].count()) {
             return SmallVec::from_iter([(admitted.sets.voters(), 1)]);
@@ -261,7 +261,7 @@ fn check_levels(action: &Action, r: Level, w: Level, copies: u8) -> Result<(), F
         }
         Action::Put { .. } | Action::Delete { .. } => [None, Some((Intent::Write, w))],
         Action::Update(_) | Action::Run(_) | Action::Pipeline(_) => {
-            [Some((Intent::Read, r)), Some((Intent::Write, w)).filter(|_| !action.is_read())]
+            [Some((Intent::Read, r)), (!action.is_read()).then_some((Intent::Write, w))]
         }
         Action::Idle
         | Action::Inspect

@@ -107,7 +107,7 @@ pub(crate) struct ReadOp {
     /// Later reads of the same key, which wait for the next quorum read.
     pub(super) next: Option<Box<Job>>,
     /// The holders, in the order in which they are asked.
-    pub(super) holders: SmallVec<[Holder; 3]>,
+    pub(super) holders: SmallVec<Holder, 3>,
     /// The replica that was asked because another one was slow.
     pub(super) hedge: Option<NodeId>,
     /// When the read began, in Unix milliseconds, if it is sampled for staleness.

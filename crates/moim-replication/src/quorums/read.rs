@@ -153,7 +153,7 @@ impl Quorums {
         owners: impl Iterator<Item = NodeId>,
         own_first: bool,
         state: &NodeState,
-    ) -> SmallVec<[(u8, NodeId); 4]> {
+    ) -> SmallVec<(u8, NodeId), 4> {
         let (own, here) = (state.own(), &state.info.member);
         let now_ms = state.now.mono_ms;
         let lags = |peer: &Peer, pace| pace == Pace::Lagging || peer.lateness.is_lagging(now_ms);
@@ -185,7 +185,7 @@ impl Quorums {
             _ if node == own => 0,
             pace => state.peers.get(node).map_or(9, |peer| distance_of(peer, pace)),
         };
-        let mut order: SmallVec<[(u8, NodeId); 4]> =
+        let mut order: SmallVec<(u8, NodeId), 4> =
             owners.map(|node| (distance(node), node)).collect();
         order.sort_by_key(|&(distance, _)| distance);
         order
@@ -577,7 +577,7 @@ impl Quorums {
         copy_state: CopyState,
         stale: &[NodeId],
         state: &NodeState,
-    ) -> SmallVec<[Quota; 1]> {
+    ) -> SmallVec<Quota, 1> {
         let admitted = read.admitted();
         // A sloppy read promises nothing about later reads, so it waits only for the reachable
         // owners.

@@ -42,7 +42,7 @@ pub(super) fn place(admitted: &mut AdmittedRequest, policy: &Namespace, state: &
             && state.keeps(RegionRule::OneRecovery)
             && let Some((owners, sets)) = state.placement.owner_sets_of(admitted.target.place())
         {
-            admitted.owners = Owners::from_slice(owners);
+            admitted.owners = Owners::from(owners);
             admitted.sets = sets;
         }
         admitted.centres = state.placement.centres(&admitted.owners, policy);

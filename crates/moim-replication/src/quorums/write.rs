@@ -187,8 +187,7 @@ impl Quorums {
         state: &mut NodeState,
     ) {
         let policy = state.placement.policy(job.admitted.target.namespace);
-        let expires_ms =
-            policy.map(Namespace::ttl).unwrap_or_default().deadline(expiry, state.now.wall_ms);
+        let expires_ms = policy.map_or_default(Namespace::ttl).deadline(expiry, state.now.wall_ms);
         let dead = expires_ms != 0 && expires_ms <= state.now.wall_ms;
         match job.admitted.conflict {
             _ if dead => self.begin_delete_of(job, context, state),
@@ -662,7 +661,7 @@ pub(super) fn votes_of(admitted: &AdmittedRequest, state: &NodeState) -> Votes {
         shown: if voters == all { Quorums::shown(admitted, state) } else { voters.shown() },
     };
     if admitted.centres.is_empty() {
-        return Votes::among(&admitted.owners, SmallVec::from_buf([quota(all)]));
+        return Votes::among(&admitted.owners, SmallVec::from([quota(all)]));
     }
     let groups = admitted.sets.voters_for(admitted.w, &admitted.centres);
     let votes = Votes::among(&admitted.owners, groups.into_iter().map(quota).collect());

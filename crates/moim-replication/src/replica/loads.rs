@@ -18,7 +18,7 @@ use super::Work;
 type Map = std::collections::HashMap<Bytes, Load, FixedState>;
 
 /// The work that is waiting for one key. It is rarely more than one item.
-pub(crate) type WaitingWork = SmallVec<[Work; 1]>;
+pub(crate) type WaitingWork = SmallVec<Work, 1>;
 
 /// The disk reads in progress, and the work waiting for each.
 #[derive(Debug)]

@@ -100,7 +100,7 @@ impl RecentVersions {
         replaced: Option<Stamp>,
         now_mono_ms: u64,
     ) {
-        let replaced = replaced.map(ShortStamp::of).unwrap_or_default();
+        let replaced = replaced.map_or_default(ShortStamp::of);
         // The base of a revision counts as having been here too.
         if base != stamp {
             self.push(ShortStamp::of(base), replaced, now_mono_ms);

@@ -59,7 +59,7 @@ impl Bound {
                 client_eviction: policy.client_eviction.unwrap_or_default(),
                 usage: node.namespace_usage(id),
             };
-            node.namespaces().get(id).map(of).unwrap_or_default()
+            node.namespaces().get(id).map_or_default(of)
         })
     }
 

@@ -203,7 +203,7 @@ fn inspected(inspection: &Inspection, local: &ServerNode) -> Reply {
     let copies = inspection.copies.iter().map(|(node, copy)| {
         let address = local.record(|record| {
             let info = record.and_then(|record| record.member(*node));
-            info.map(|info| info.redis_address.clone()).unwrap_or_default()
+            info.map_or_default(|info| info.redis_address.clone())
         });
         let (state, versions) = match copy {
             ReplicaCopy::Missing => ("missing".to_owned(), Vec::new()),

@@ -78,7 +78,7 @@ fn is_write(server: &RedisServer, command: &Command, arguments: Arguments<'_>) -
 
 fn has_queued_write(connection: &Connection) -> bool {
     let session = connection.routing.session.borrow();
-    let queued = session.transaction.as_ref().map(Transaction::commands).unwrap_or_default();
+    let queued = session.transaction.as_ref().map_or_default(Transaction::commands);
     queued.iter().any(|it| {
         table::find(it.borrow())
             .is_ok_and(|(_, command)| is_write(&connection.server, command, it.borrow()))

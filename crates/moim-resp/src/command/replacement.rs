@@ -126,7 +126,7 @@ impl<'a> Prepared<'a> {
         let needs_two = |&origin: &NamespaceId| {
             node.namespaces(|all| all.by_origin(origin).is_none_or(needs_two_machines))
         };
-        let voters = node.record(|record| record.map(ClusterRecord::voters).unwrap_or_default());
+        let voters = node.record(|record| record.map_or_default(ClusterRecord::voters));
         let missing_votes = voters.iter().filter(|it| behind.contains(it)).count();
         behind.is_empty()
             || (behind.iter().map(machine).collect::<BTreeSet<_>>().len() == 1

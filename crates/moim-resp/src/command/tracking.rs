@@ -114,7 +114,7 @@ impl<'a> Given<'a> {
     /// Checks the options, and combines them with the connection's current ones.
     fn into_options(self, old: Option<&Options>) -> Result<Options, Reply> {
         let mode = self.mode(old.map(|old| old.mode))?;
-        let mut prefixes = old.map(|old| old.prefixes.clone()).unwrap_or_default();
+        let mut prefixes = old.map_or_default(|old| old.prefixes.clone());
         self.check_prefixes(&prefixes)?;
         if mode == Mode::Broadcast && self.prefixes.is_empty() {
             prefixes.insert(Bytes::new());

@@ -96,7 +96,7 @@ pub(super) fn reply(server: &RedisServer, group: StatsGroup) -> Reply {
 fn bound(server: &RedisServer) -> Bound {
     let id =
         server.node.namespaces(|all| Some(all.by_name(&server.settings.memcached_namespace)?.id()));
-    id.map(|id| Bound::of(server, id)).unwrap_or_default()
+    id.map_or_default(|id| Bound::of(server, id))
 }
 
 fn general(server: &RedisServer) -> Vec<(&'static str, String)> {

@@ -93,7 +93,7 @@ impl Connection {
             tracking.table.borrow_mut().add_prefix(prefix.clone(), self.id);
         }
         let doubtful_until = tracking.position.replace(tracking.position.get() + 1);
-        let held = self.tracker.take().map(|old| old.held).unwrap_or_default();
+        let held = self.tracker.take().map_or_default(|old| old.held);
         self.tracker.replace(Some(Box::new(Tracker {
             options,
             has_caching_flag: false,

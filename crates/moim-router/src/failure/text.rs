@@ -277,7 +277,7 @@ fn namespace_full(full: &Fullness, context: Context<'_>) -> String {
     } else {
         "the"
     };
-    let quoted = context.namespace.map(|name| format!(" '{name}'")).unwrap_or_default();
+    let quoted = context.namespace.map_or_default(|name| format!(" '{name}'"));
     format!(
         "{of_redis} namespace{quoted} holds {} bytes, and its limit is {}; nothing was written. Delete keys, or run `moim \
          namespace set {} max_bytes=SIZE`",

@@ -387,7 +387,7 @@ impl Walk {
     /// examined, whether they match or not.
     async fn scan(&self, cursor: u64, options: &ScanOptions) -> Result<(u64, Vec<Bytes>), Reply> {
         let mut pager = self.pager(cursor);
-        pager.prefix = options.sieve.as_ref().map(|it| it.prefix.clone()).unwrap_or_default();
+        pager.prefix = options.sieve.as_ref().map_or_default(|it| it.prefix.clone());
         let bytes_max = self.router.settings.output_bytes_max / SCAN_BYTES_SHARE;
         let (mut keys, mut missing, mut bytes, mut empty_pages) = (Vec::new(), options.count, 0, 0);
         while missing > 0

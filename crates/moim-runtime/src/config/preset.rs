@@ -19,7 +19,7 @@ pub fn expand_preset(
     known: Option<&Namespace>,
 ) -> Result<(), String> {
     let Some(preset) = settings.remove("preset") else { return Ok(()) };
-    let resets = known.map(resets).unwrap_or_default();
+    let resets = known.map_or_default(resets);
     let all = resets.into_iter().chain(settings_of(&preset, model)?);
     let mut implied: Table = all.map(|(key, value)| (key.to_owned(), value)).collect();
     let mode = settings.get("mode").or_else(|| implied.get("mode"));

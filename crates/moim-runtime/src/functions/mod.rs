@@ -128,5 +128,5 @@ pub async fn change(
 
 /// The libraries in a node's record.
 pub fn stored(node: &dyn NodeApi) -> Libraries {
-    node.record().map(|record| record.libraries.clone()).unwrap_or_default()
+    node.record().map_or_default(|record| record.libraries.clone())
 }

@@ -110,7 +110,7 @@ impl KeyExchange {
         assert!(!secrets.is_empty(), "a node without a secret has nothing to exchange");
         let contribute = |secret: &Secret| {
             let mut seed = [0; 64];
-            for (half, number) in seed.chunks_exact_mut(32).zip([0, 1]) {
+            for (half, number) in seed.as_chunks_mut::<32>().0.iter_mut().zip([0, 1]) {
                 let code = secret.code(b"generator", hellos).chain_update([number]);
                 half.copy_from_slice(&digest(code));
             }

@@ -20,7 +20,7 @@ impl World {
             return;
         }
         let server = &mut self.servers[node];
-        let stats = server.node.as_ref().map(moim_node::Node::stats).unwrap_or_default();
+        let stats = server.node.as_ref().map_or_default(moim_node::Node::stats);
         let requests = stats.sloppy_reads + stats.sloppy_writes;
         let count = &mut server.fallback_count;
         // A lower count means that the node has restarted.

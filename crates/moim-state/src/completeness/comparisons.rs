@@ -21,7 +21,7 @@ struct EqualityRecord {
 #[derive(Debug, Default)]
 pub struct Comparisons {
     /// Indexed by partition, because all partitions are visited every second and each has few owners.
-    by_partition: Vec<Vec<(NodeId, SmallVec<[EqualityRecord; KEPT_MAX]>)>>,
+    by_partition: Vec<Vec<(NodeId, SmallVec<EqualityRecord, KEPT_MAX>)>>,
     passed_ms: u64,
 }
 

@@ -104,7 +104,7 @@ impl Completeness {
     /// Returns the blocked partitions. An owner that only seemed to lack data, because it was starting, blocks none.
     pub(crate) fn blocked(&self, is_refilling: impl Fn(NodeId) -> bool) -> BTreeSet<Partition> {
         let mut blocked =
-            self.refill.as_ref().map(|refill| refill.blocked(is_refilling)).unwrap_or_default();
+            self.refill.as_ref().map_or_default(|refill| refill.blocked(is_refilling));
         blocked.extend(self.lost.iter().map(|place| place.partition));
         blocked
     }

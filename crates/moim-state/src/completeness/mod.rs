@@ -266,7 +266,7 @@ impl Completeness {
     /// Starts refilling every partition that this node owns, because its disk has lost some or all of its data. Returns
     /// whether any other node has data to refill from.
     pub fn begin_refill(&mut self, is_disk_lost: bool, placement: &Placement) -> bool {
-        let mut terms = self.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
+        let mut terms = self.refill.as_ref().map_or_default(|refill| refill.terms);
         terms.is_disk_lost |= is_disk_lost;
         self.has_begun_refill = true;
         for partition in placement.owned() {

@@ -103,7 +103,8 @@ impl Gossip {
                 let turn = if member.down { self.published.heartbeat.counter } else { 0 };
                 let node = member.info.member.node.0;
                 let mut text = [0; 24];
-                for (part, number) in text.chunks_exact_mut(8).zip([own, node, turn]) {
+                for (part, number) in text.as_chunks_mut::<8>().0.iter_mut().zip([own, node, turn])
+                {
                     part.copy_from_slice(&number.to_be_bytes());
                 }
                 (member.down, moim_core::fingerprint(&text), member.suspicion())

@@ -149,12 +149,12 @@ impl Table {
 
     pub fn of_header(header: Option<&Header>) -> Self {
         let collection = header.and_then(|it| it.collection(0)).filter(|it| it.is_resident());
-        collection.map(|it| Self::of(&it.contents())).unwrap_or_default()
+        collection.map_or_default(|it| Self::of(&it.contents()))
     }
 
     /// Returns the table in a loaded key.
     pub fn read(keys: &Keys, key: &[u8]) -> Self {
-        contents_of(keys, key).map(Self::of).unwrap_or_default()
+        contents_of(keys, key).map_or_default(Self::of)
     }
 
     pub fn find(&self, id: RequestKey, state: State) -> Option<&Lock> {

@@ -228,7 +228,7 @@ impl NodeState {
             return (self.clock_reading(), self.now.mono_ms);
         }
         let known = self.clock_reports.peers.get(&node);
-        known.map(|it| (it.latest, it.mono_ms(self.now.mono_ms))).unwrap_or_default()
+        known.map_or_default(|it| (it.latest, it.mono_ms(self.now.mono_ms)))
     }
 
     /// Whether `peer` has not reported that it cannot reach `other`.

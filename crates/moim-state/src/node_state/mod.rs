@@ -530,8 +530,7 @@ impl NodeState {
             }
             None => return,
         };
-        let terms =
-            self.completeness.refill.as_ref().map(|refill| refill.terms).unwrap_or_default();
+        let terms = self.completeness.refill.as_ref().map_or_default(|refill| refill.terms);
         if pending.is_empty() {
             self.completeness.refill = None;
         }

@@ -216,7 +216,7 @@ impl NodeState {
     }
 
     fn disk_report_of(&self, peer: NodeId) -> DiskReport {
-        self.peers.get(peer).map(|it| it.lateness.disk_report(self.now.mono_ms)).unwrap_or_default()
+        self.peers.get(peer).map_or_default(|it| it.lateness.disk_report(self.now.mono_ms))
     }
 
     /// Whether this node or a peer yields because its disk is slow.

@@ -146,7 +146,7 @@ const AT_HAND: usize = 4;
 pub struct Timers {
     by_mono_ms: BTreeMap<u64, Vec<TimerRun>>,
     /// Recently set timers. They fire after the table's timers for the same millisecond.
-    at_hand: SmallVec<[(u64, Vec<TimerRun>); AT_HAND]>,
+    at_hand: SmallVec<(u64, Vec<TimerRun>), AT_HAND>,
 }
 
 impl Timers {

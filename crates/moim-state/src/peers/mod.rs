@@ -69,7 +69,7 @@ pub struct Peer {
 /// The peers that this node has sent messages to in the current turn. Only the first few are
 /// recorded.
 #[derive(Debug, Default)]
-pub struct Recipients(SmallVec<[NodeId; ADDRESSED_MAX]>);
+pub struct Recipients(SmallVec<NodeId, ADDRESSED_MAX>);
 
 const ADDRESSED_MAX: usize = 16;
 

@@ -323,7 +323,7 @@ impl Placement {
     pub fn owners_for(&self, partition: Partition, policy: &Namespace) -> (Owners, OwnerSets) {
         let found = self.table(policy).and_then(|table| table.of(partition));
         let Some((owners, sets)) = found else { return (Owners::new(), OwnerSets::at_rest(0)) };
-        let found = (Owners::from_slice(owners), *sets);
+        let found = (Owners::from(&owners[..]), *sets);
         if !policy.w.is_local() {
             return found;
         }
@@ -339,7 +339,7 @@ impl Placement {
             return Centres::new();
         };
         let centre = |node| record.member(node).map(|info| info.member.dc.as_str());
-        let mut names: SmallVec<[_; 2]> = SmallVec::from_iter([centre(self.own)]);
+        let mut names: SmallVec<_, 2> = SmallVec::from_iter([centre(self.own)]);
         let mut centres = Centres::from_iter([0]);
         for (at, &owner) in owners.iter().enumerate() {
             let name = centre(owner);
@@ -377,7 +377,7 @@ impl Placement {
     /// or its place is abandoned.
     pub fn owners_of(&self, target: &Target) -> Owners {
         let found = self.table_of(target.place()).and_then(|table| table.of(target.partition));
-        found.map_or_else(Owners::new, |(owners, _)| Owners::from_slice(owners))
+        found.map_or_else(Owners::new, |(owners, _)| Owners::from(&owners[..]))
     }
 
     /// The current and next owners of a tree, in the order of the ring.

@@ -58,7 +58,7 @@ impl Move {
             return Self::None;
         }
         let in_force = |(owners, sets): &(Owners, OwnerSets)| {
-            let mut owners = Owners::from_slice(&owners[..sets.in_force.into()]);
+            let mut owners = Owners::from(&owners[..sets.in_force.into()]);
             owners.sort_unstable();
             owners
         };

@@ -130,7 +130,7 @@ impl Placement {
             .and_then(|table| self.own_region(table)?.lists.get(table.list_of(partition)?));
         list.map_or_else(
             || (Owners::new(), OwnerSets::at_rest(0)),
-            |(owners, sets)| (Owners::from_slice(owners), *sets),
+            |(owners, sets)| (Owners::from(&owners[..]), *sets),
         )
     }
 

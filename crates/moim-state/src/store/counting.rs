@@ -112,7 +112,7 @@ impl Store {
             if *key < recount.cursor {
                 recount.sums.entry(place).or_default().add_all(&difference);
             } else {
-                let new = new.map(|it| Footprint::of(key, it)).unwrap_or_default();
+                let new = new.map_or_default(|it| Footprint::of(key, it));
                 recount.recent.insert(Bytes::copy_from_slice(key), (self.next_batch, new));
             }
         }

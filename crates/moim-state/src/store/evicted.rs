@@ -28,7 +28,7 @@ impl EvictionTimes {
 
     /// A tree's time, which is zero if it has none.
     pub fn of(&self, place: Place) -> EvictionTime {
-        self.by_place.get(&place).map(|(time, _)| *time).unwrap_or_default()
+        self.by_place.get(&place).map_or_default(|(time, _)| *time)
     }
 
     pub fn has(&self, place: Place) -> bool {

@@ -32,7 +32,7 @@ fn size_of_one(key_bytes: u64, value_bytes: u64, lasting_bytes: u64) -> Size {
 
 /// Sizes by expiry slice. `None` stands for tombstones and the remains of expired values. No entry is zero.
 #[derive(Clone, Debug, Default)]
-pub struct Footprint(SmallVec<[(Option<Slice>, Size); 2]>);
+pub struct Footprint(SmallVec<(Option<Slice>, Size), 2>);
 
 impl Footprint {
     /// Visits the sizes of an object with this persisted key, whose record has `record_bytes`.

@@ -71,7 +71,7 @@ fn read_tick(uptime_ms: u64) -> u32 {
 }
 
 /// The hints for the keys of one read.
-pub type CacheHints = smallvec::SmallVec<[CacheHint; 128]>;
+pub type CacheHints = smallvec::SmallVec<CacheHint, 128>;
 
 /// The result of looking up a key in memory.
 #[derive(Debug)]
@@ -241,7 +241,7 @@ impl Store {
             self.write(Write::DeleteRange { family, from, to });
             self.batch.push(Write::DeleteRange { family, from: rows.0, to: rows.1 });
         }
-        let mut all = self.dropped.take().map(|dropped| dropped.places).unwrap_or_default();
+        let mut all = self.dropped.take().map_or_default(|dropped| dropped.places);
         all.extend(places.into_iter().map(|place| (place, self.next_batch)));
         self.dropped = Some(DroppedTrees { places: all, chunk: 0 });
     }
@@ -545,7 +545,7 @@ impl Store {
 
     /// Like [`Self::prefetch_keys`], but also returns a hint for each key, which saves the later searches.
     pub fn locate(&self, targets: &[Target]) -> CacheHints {
-        let mut hints = CacheHints::from_elem(CacheHint::default(), targets.len());
+        let mut hints: CacheHints = smallvec::from_elem(CacheHint::default(), targets.len());
         let keys = targets.iter().map(|target| &target.data_key);
         self.cache.prefetch(keys, |number, hint, _| hints[number] = hint);
         hints

@@ -233,7 +233,7 @@ impl NodeTime {
             self.disputed_mono_ms = None;
             return;
         }
-        let mut reports: SmallVec<[_; 8]> = self.readings.values().map(|it| it.at(now)).collect();
+        let mut reports: SmallVec<_, 8> = self.readings.values().map(|it| it.at(now)).collect();
         reports.push(self.report(options));
         let voters = machines.min(SOURCES_MAX + 1).max(reports.len());
         // A node that has just started must not take a peer's reading as support for a wrong clock.
@@ -318,7 +318,7 @@ fn most_trusted(reports: &[ClockReport], tolerance_ms: u64) -> Reference {
 
 /// The two middle times, in order. They are equal if the number of times is odd.
 fn middle(times: impl Iterator<Item = u64>) -> [u64; 2] {
-    let mut times: SmallVec<[u64; 8]> = times.collect();
+    let mut times: SmallVec<u64, 8> = times.collect();
     times.sort_unstable();
     [times[(times.len() - 1) / 2], times[times.len() / 2]]
 }

@@ -109,7 +109,7 @@ impl Group {
             return None;
         }
         if !self.has_keys() || (index > self.applied() + 1 && cx.state.keeps(Rule::InOrder)) {
-            self.early = Some((round, entry)).filter(|_| self.has_keys());
+            self.early = self.has_keys().then_some((round, entry));
             self.note_ahead(ballot.node, index - 1, true, cx);
             return None;
         }

@@ -383,8 +383,7 @@ impl Delivery {
         let outcome = match (reply, std::mem::replace(&mut op.purpose, Purpose::Reply)) {
             (Reply::Current(leader), Purpose::Listing(action)) => {
                 let admitted = &mut op.job.admitted;
-                (admitted.owners, admitted.sets) =
-                    (Owners::from_elem(leader, 1), OwnerSets::at_rest(1));
+                (admitted.owners, admitted.sets) = (Owners::from([leader]), OwnerSets::at_rest(1));
                 (admitted.r, admitted.w) = (Level::Count(1), Level::Count(1));
                 admitted.centres.clear();
                 return self.serve(op.job, action, state);

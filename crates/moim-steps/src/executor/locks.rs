@@ -118,7 +118,7 @@ impl Step {
     /// The lock table of a key's slot. It is empty if the step has not read it.
     fn table_of(&self, key: &[u8]) -> Table {
         let table = self.locks.slots.get(&Slot::of_key(key)).and_then(|it| it.table.as_ref());
-        table.map(|it| Table::read(&self.keys, it)).unwrap_or_default()
+        table.map_or_default(|it| Table::read(&self.keys, it))
     }
 
     /// The keys of the lock tables that the step has read.
@@ -241,8 +241,7 @@ impl Queues {
         quorums: &mut Quorums,
         state: &mut NodeState,
     ) {
-        let claim =
-            waiter.programs().first().map(|it| locks::claim_of(it, &step.keys)).unwrap_or_default();
+        let claim = waiter.programs().first().map_or_default(|it| locks::claim_of(it, &step.keys));
         let slot = step.locked_slot(&waiter);
         step.locks.note_parked(slot, &claim);
         let waited_ms = waiter.admitted.waited_ms(state.now.mono_ms);

@@ -102,7 +102,7 @@ impl Question {
         if !self.votes.is_empty() {
             return false;
         }
-        let current = || Extent::of(&self.message).map(|it| it.parts(state)).unwrap_or_default();
+        let current = || Extent::of(&self.message).map_or_default(|it| it.parts(state));
         let parts = self.parts.get_or_insert_with(current);
         let outlook = |id: &PartId| state.locking_part(id).map(|it| it.outlook);
         let is_incomplete = parts.iter().any(|id| {

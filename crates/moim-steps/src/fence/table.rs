@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::group::FencedGroup;
 
 /// The groups that begin with one partition, in the order of their ids.
-type Row = SmallVec<[(GroupId, Box<FencedGroup>); 1]>;
+type Row = SmallVec<(GroupId, Box<FencedGroup>), 1>;
 
 /// The groups, by their first partition.
 #[derive(Debug, Default)]

@@ -64,7 +64,7 @@ impl FencedGroup {
             promises.iter().all(|(_, it)| it.voted == RoundId::default() && it.lost_before == 0);
         let unfinished = match find_unfinished(promises, &self.voters, may_wait, state) {
             Found::TooFewPromises => return,
-            Found::Entry(entry) => Some(entry).filter(|_| state.keeps(FenceRule::Recover)),
+            Found::Entry(entry) => state.keeps(FenceRule::Recover).then_some(entry),
             Found::Nothing if may_be_forgotten(lead, promises, &self.voters, state) => {
                 // Without the unreachable owners, the group has no majority that remembers.
                 if !self.voters.all().any(|it| state.is_linked(it) && may_promise(lead, it)) {

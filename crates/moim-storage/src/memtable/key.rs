@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn keys_sort_as_their_bytes_do() {
         let long = [7; 40];
-        let padded = [&[b'a'][..], &[0; 30]].concat();
+        let padded = [&b"a"[..], &[0; 30]].concat();
         let mut keys: Vec<&[u8]> = vec![b"", b"\0", b"\0\0", b"a", b"a\0", b"a\0b", &[0xff; 30]];
         keys.extend([15, 16, 17, 22, 23, 24, 40].map(|length| &long[..length]));
         keys.extend([15, 16, 17, 22, 23, 24, 31].map(|length| &padded[..length]));

@@ -42,7 +42,7 @@ fn child_that_writes_until_it_is_killed() {
     let Some(directory) = std::env::var_os(DIRECTORY) else { return };
     let engine = open(Path::new(&directory)).unwrap();
     let mut out = std::io::stdout();
-    for number in whole_batches(&engine, part_of_the_child) + 1.. {
+    for number in whole_batches(&engine, part_of_the_child) + 1..u64::MAX {
         let batch = numbered(number, part_of_the_child);
         engine.apply(&[batch], Durability::Synced).unwrap();
         writeln!(out, "acknowledged {number}").unwrap();

@@ -76,7 +76,7 @@ pub(crate) fn compare_with_scan(engine: &dyn Engine, limit: PageLimit) {
     let all = expected(TOP, NEVER);
     assert_eq!(summaries(engine, limit).unwrap().0, all);
     // Each gap has the first two of five keys.
-    let gaps = all.chunks_exact(5).map(|it| it[0].0.clone()..it[2].0.clone());
+    let gaps = all.as_chunks::<5>().0.iter().map(|it| it[0].0.clone()..it[2].0.clone());
     let gaps: Vec<_> = gaps.collect();
     let mut outside = all;
     outside.retain(|(key, _)| !gaps.iter().any(|gap| gap.contains(key)));

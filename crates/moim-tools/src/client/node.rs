@@ -338,8 +338,7 @@ fn default_address() -> String {
 
 /// Whether something accepts connections there.
 pub(crate) fn listens(address: &str) -> bool {
-    let found: Vec<SocketAddr> =
-        address.to_socket_addrs().map(Iterator::collect).unwrap_or_default();
+    let found: Vec<SocketAddr> = address.to_socket_addrs().map_or_default(Iterator::collect);
     found.iter().any(|at| TcpStream::connect_timeout(at, Duration::from_millis(300)).is_ok())
 }
 

@@ -78,7 +78,7 @@ fn times(version: &ReplicaVersion, wall_ms: u64) -> (String, String) {
         Some(age_ms) => format!("{} ago", print_ms(age_ms)),
         None => format!("in {}", print_ms(ms - wall_ms)),
     };
-    (relative(version.written_ms), version.expires_ms.map(relative).unwrap_or_default())
+    (relative(version.written_ms), version.expires_ms.map_or_default(relative))
 }
 
 /// Says why a replica has no version to show.

@@ -41,7 +41,7 @@ fn survey_from(seed: &Node, first: Answer, timeout: Duration) -> Survey {
         server
     });
     let listed: Option<document::Namespaces> = Source::get(seed, "/v1/namespaces").ok();
-    Survey::new(first, seed.address(), servers, listed.map(|it| it.namespaces).unwrap_or_default())
+    Survey::new(first, seed.address(), servers, listed.map_or_default(|it| it.namespaces))
 }
 
 /// Asks one server, and tries its client ports.

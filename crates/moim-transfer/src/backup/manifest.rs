@@ -247,7 +247,7 @@ impl Manifest {
             let take = |it: &mut Shared| {
                 (std::mem::take(&mut it.functions), std::mem::take(&mut it.users))
             };
-            let plain = sealed::encode(&self.shared.as_mut().map(take).unwrap_or_default());
+            let plain = sealed::encode(&self.shared.as_mut().map_or_default(take));
             self.secrets = Some(STANDARD.encode(recipients.encrypt(plain)?));
         }
         Ok(())

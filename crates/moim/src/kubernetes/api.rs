@@ -84,7 +84,7 @@ impl Api {
         let tls = moim_tls::client_config(Some(&authority), None).map_err(ApiError::Unavailable)?;
         let client = Client::new(self.address.clone(), None, TIMEOUT).with_tls(Some(tls));
         let request = format!("{method} https://{}{path}", self.address);
-        let body = body.map(Value::to_string).unwrap_or_default().into_bytes();
+        let body = body.map_or_default(Value::to_string).into_bytes();
         let reply = client
             .call(Call { method, path, body, token: Some(&token), ..Call::default() })
             .map_err(|error| ApiError::Unavailable(format!("{request} failed: {error}")))?;

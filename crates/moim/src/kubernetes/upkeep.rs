@@ -61,7 +61,7 @@ fn check(context: &Context, remove_after_ms: u64) -> Result<(), Trouble> {
     let pod = &context.pod;
     let server = context.server()?;
     let status: Status = server.get("/v1/status")?;
-    let outsiders = status.server.map(|it| it.outsiders).unwrap_or_default();
+    let outsiders = status.server.map_or_default(|it| it.outsiders);
     if status.cluster.is_none() {
         // A member sends its record to a founder that the cluster knows, and disconnects any other.
         if outsiders.iter().any(|it| it.has_rejected) && context.switch_to_joining() {

@@ -107,7 +107,7 @@ fn link(command: &str) -> String {
 }
 
 fn text(styled: Option<&StyledStr>) -> String {
-    styled.map(StyledStr::to_string).unwrap_or_default()
+    styled.map_or_default(StyledStr::to_string)
 }
 
 fn syntax(argument: &Arg) -> String {

@@ -555,8 +555,7 @@ impl Revision {
         if ranks.is_empty() {
             return;
         }
-        let hidden =
-            self.restarts.latest.map(|_| self.restarts.hidden(&self.elements)).unwrap_or_default();
+        let hidden = self.restarts.latest.map_or_default(|_| self.restarts.hidden(&self.elements));
         let starts =
             hidden.into_iter().rev().filter(|rank| ranks.contains(rank)).map(|rank| rank + 1);
         let mut end = ranks.end;

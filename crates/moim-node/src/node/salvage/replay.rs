@@ -286,7 +286,7 @@ impl Recorder<'_> {
         lost.ranges.extend(self.lost_ranges(Family::Data, scope));
         let mut batch = vec![lost.to_write(&scope.start)];
         for (key, logged) in self.replay.deletions_in(scope) {
-            let end = logged.range.as_ref().map(|(end, _)| end.clone()).unwrap_or_default();
+            let end = logged.range.as_ref().map_or_default(|(end, _)| end.clone());
             batch.push(Deletion { end, until: until(logged) }.to_write(key));
             if batch.len() >= PAGE.entries_max {
                 self.apply(std::mem::take(&mut batch))?;

@@ -73,7 +73,7 @@ impl SurveyRead {
         let (owners, sets) = state.placement.owners_for(partition, policy);
         let (mut roots, mut unready) = (Vec::new(), Vec::new());
         for &owner in &owners[..usize::from(sets.in_force)] {
-            let of_owner = self.roots.get(&owner).map(Vec::as_slice).unwrap_or_default();
+            let of_owner = self.roots.get(&owner).map_or_default(Vec::as_slice);
             match of_owner.binary_search_by_key(&partition, |(at, _)| *at) {
                 Ok(at) => roots.push(of_owner[at].1),
                 Err(_) => unready.push(owner),

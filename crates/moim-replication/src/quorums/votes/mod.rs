@@ -94,10 +94,10 @@ pub(crate) struct Quota {
 /// The votes on one round of a write.
 #[derive(Debug)]
 pub(crate) struct Votes {
-    by_owner: SmallVec<[OwnerVote; 3]>,
+    by_owner: SmallVec<OwnerVote, 3>,
     /// The quotas, all of which must be met. There is only one unless the level counts each data
     /// centre.
-    quotas: SmallVec<[Quota; 1]>,
+    quotas: SmallVec<Quota, 1>,
     /// If the quotas count data centres: all current owners, and how many of them must have the
     /// write before a read at a global level may have returned it.
     shown_globally: Option<(u32, u8)>,
@@ -143,7 +143,7 @@ impl Votes {
     }
 
     /// Starts a round without votes, with quotas for subsets of the owners.
-    pub(crate) fn among(owners: &[NodeId], quotas: SmallVec<[Quota; 1]>) -> Self {
+    pub(crate) fn among(owners: &[NodeId], quotas: SmallVec<Quota, 1>) -> Self {
         assert!(!quotas.is_empty(), "a write needs at least one quota");
         let is_new = |(at, owner): (usize, &NodeId)| !owners[..at].contains(owner);
         debug_assert!(owners.iter().enumerate().all(is_new), "one owner's copy would count twice");

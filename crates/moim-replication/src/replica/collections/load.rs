@@ -123,7 +123,7 @@ impl Load {
                 .for_each(|(_, old)| self.assembly.remove_row(&old));
             self.deleted.push(range);
         }
-        let later = end.map(|end| changed.rows.split_off(end)).unwrap_or_default();
+        let later = end.map_or_default(|end| changed.rows.split_off(end));
         let changed = std::mem::replace(&mut changed.rows, later);
         rows.retain(|(key, _)| {
             !changed.contains_key(key) && !self.deleted.iter().any(|range| range.contains(key))

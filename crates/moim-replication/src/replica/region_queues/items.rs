@@ -26,7 +26,7 @@ const WRITE_OVERHEAD_BYTES: u64 = 512;
 #[derive(Debug)]
 pub(in crate::replica) struct Item {
     /// The keys and their encoded objects. All have the same owners.
-    pub(super) writes: SmallVec<[(Target, Bytes); 1]>,
+    pub(super) writes: SmallVec<(Target, Bytes), 1>,
     atomic: Option<AtomicWriteId>,
     pub(super) uses_margin: bool,
     /// Whether an object is the stub of a large collection, whose elements an owner may fetch.

@@ -162,8 +162,8 @@ impl<'world> Act<'world> {
             self.evict(owner, key, age_ms);
         }
         if self.variant == Variant::Changing && self.random.chance(15) {
-            self.policy.max_bytes =
-                Some(*self.random.pick(&LIMITS)).filter(|_| self.random.chance(800));
+            let limit = *self.random.pick(&LIMITS);
+            self.policy.max_bytes = self.random.chance(800).then_some(limit);
             self.policy.when_full =
                 *self.random.pick(&[WhenFull::Evict, WhenFull::Evict, WhenFull::Reject]);
             self.world.count_fault("changes of limits");

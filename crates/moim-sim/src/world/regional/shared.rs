@@ -234,7 +234,7 @@ impl World {
 /// Checks pairs of a collection and its count. Returns the writers of each collection.
 fn check_elements(history: &[Transaction], values: &[String]) -> Verdict<Vec<Vec<usize>>> {
     let id = |word: &str| word.strip_prefix('e')?.parse().ok();
-    let pairs = values.chunks_exact(2);
+    let pairs = values.as_chunks::<2>().0.iter();
     let writers: Vec<Vec<usize>> =
         pairs.clone().map(|pair| pair[0].split(' ').filter_map(id).collect()).collect();
     appends::check_whole(history, &writers)

@@ -189,7 +189,7 @@ fn announces_expiry(classes: Classes) -> bool {
 impl NodeState {
     #[inline]
     pub(super) fn events_of(&self, namespace: NamespaceId) -> Classes {
-        self.placement.record().map(|record| record.events_of(namespace)).unwrap_or_default()
+        self.placement.record().map_or_default(|record| record.events_of(namespace))
     }
 
     /// Whether a namespace publishes `expired` events.

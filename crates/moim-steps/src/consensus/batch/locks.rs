@@ -134,7 +134,7 @@ impl Batch {
             .filter(|it| keys.contains(&it.key))
             .map(|it| (&it.key, it.stamp))
             .collect();
-        let locked = keys.first().map(|key| self.locked_near(key, state)).unwrap_or_default();
+        let locked = keys.first().map_or_default(|key| self.locked_near(key, state));
         let (mut values, mut bytes) = (Vec::new(), 0);
         for key in keys {
             let Some(slot) =

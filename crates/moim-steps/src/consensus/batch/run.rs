@@ -272,8 +272,7 @@ impl Batch {
         scope: &Scope<'_>,
         state: &mut NodeState,
     ) -> Outcome {
-        let ttl =
-            state.placement.policy(self.place.namespace).map(Namespace::ttl).unwrap_or_default();
+        let ttl = state.placement.policy(self.place.namespace).map_or_default(Namespace::ttl);
         let now_ms = self.now_ms();
         let value = value.map(|(draft, expiry)| {
             let bytes = Bytes::copy_from_slice(draft.value());

@@ -128,7 +128,7 @@ impl Wide {
         for &anchor in &head.anchors {
             let own = held.iter().find(|(_, key)| Slot::of_key(key) == anchor);
             let own = own.and_then(|id| cx.state.store.locks.parts.get(id));
-            let keys = own.map(|it| it.head.keys.clone()).unwrap_or_default();
+            let keys = own.map_or_default(|it| it.head.keys.clone());
             let part = SentPart { keys, is_held: own.is_some(), ..SentPart::default() };
             by_anchor.insert(anchor, part);
             if has_majority(namespace, voting, anchor, cx.state) {

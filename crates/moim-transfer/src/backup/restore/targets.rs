@@ -137,9 +137,9 @@ impl<'a> Target<'a> {
         let now_ms = writer.database.now_ms();
         let is_live =
             |it: &&KeyRecord| it.versions.iter().any(|it| !(1..=now_ms).contains(&it.expires_ms));
-        for index in 0..written {
+        for (index, file) in self.files[..written].iter().enumerate() {
             lasting += contents.records(index)?.unwrap_or_default().iter().filter(is_live).count();
-            writer.job.throttle(self.files[index].bytes)?;
+            writer.job.throttle(file.bytes)?;
         }
         if values < lasting as u64 {
             let note = format!("namespace '{name}' has lost restored keys, so it is written again");

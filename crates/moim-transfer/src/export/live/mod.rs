@@ -184,7 +184,7 @@ impl Copier<'_> {
             if found.is_some_and(Fingerprint::is_empty) {
                 continue;
             }
-            let database = self.spaces[at].database.map(|it| it.to_string()).unwrap_or_default();
+            let database = self.spaces[at].database.map_or_default(|it| it.to_string());
             self.copy_space(at, &mut |key| {
                 progress.set_position(done, total);
                 done += 1;

@@ -286,7 +286,7 @@ impl<'a> Writer<'a> {
         let reads = if self.is_updating && self.has_changed.is_some() { 2 } else { 0 };
         let connection = &mut self.server.connection;
         for (key, value) in batch {
-            let deadline = value.as_ref().map(|it| it.1.to_string()).unwrap_or_default();
+            let deadline = value.as_ref().map_or_default(|it| it.1.to_string());
             let mut words: Vec<&[u8]> = vec![b"UNLINK", key];
             if let Some((payload, _)) = value {
                 words = vec![b"RESTORE", key, deadline.as_bytes(), payload, b"ABSTTL"];

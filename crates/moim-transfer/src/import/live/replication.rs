@@ -244,7 +244,7 @@ impl Commands {
             let positive =
                 |reply: &Reply| usize::try_from(reply.integer()?).ok().filter(|it| *it > 0);
             let are_fixed = flags.items().iter().all(|flag| flag.bytes() != b"movablekeys");
-            Some((positive(first)?, last.integer()?, positive(step)?)).filter(|_| are_fixed)
+            are_fixed.then_some((positive(first)?, last.integer()?, positive(step)?))
         });
         if self.positions.len() < COMMANDS_MAX {
             self.positions.insert(name.to_vec(), positions);

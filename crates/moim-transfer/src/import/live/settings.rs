@@ -41,7 +41,7 @@ fn report_users(import: &Import, source: &mut Connection) -> Result<()> {
 fn compare(import: &Import, source: &mut Connection, namespaces: &[String]) -> Result<()> {
     let mut read = |name: &[u8]| -> Result<String> {
         let reply = source.expect(&[b"CONFIG", b"GET", name])?;
-        Ok(reply.items().get(1).map(|value| visible(value.bytes())).unwrap_or_default())
+        Ok(reply.items().get(1).map_or_default(|value| visible(value.bytes())))
     };
     let warn = |setting: &str, namespace: &str| {
         import.job.progress.note(&format!(

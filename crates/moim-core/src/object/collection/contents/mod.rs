@@ -182,7 +182,7 @@ impl Contents {
 
     /// Returns the elements of the collection that the contents were read from.
     pub(super) fn stored(&self) -> Elements {
-        self.delta.as_ref().map(|delta| delta.stored.clone()).unwrap_or_default()
+        self.delta.as_ref().map_or_default(|delta| delta.stored.clone())
     }
 
     /// Returns the contents as they are read after they were written, and have resulted in the elements `stored`.

@@ -41,7 +41,7 @@ impl Assembly {
         Self {
             stub: stub.clone(),
             head,
-            elements: start.map(Collection::elements).unwrap_or_default(),
+            elements: start.map_or_default(Collection::elements),
             bytes: start.map_or(0, |start| start.size().bytes),
             added_bytes: 0,
             is_compatible,

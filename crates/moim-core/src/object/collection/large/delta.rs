@@ -59,7 +59,7 @@ impl Collection {
             let encoded = [&large.encode()[..], delta].concat();
             return (large, encoded.into());
         }
-        let (old, new) = (before.map(Self::elements).unwrap_or_default(), self.elements());
+        let (old, new) = (before.map_or_default(Self::elements), self.elements());
         let changes = old.changes_to(&new);
         let added_bytes: u64 = changes.added.iter().map(|it| it.bytes()).sum();
         let bytes = if self.is_paged() || before.is_some_and(Self::is_paged) {

@@ -133,7 +133,7 @@ fn has_seen_all(head: &Head, summary: &Summary) -> Option<bool> {
     if writer.is_some_and(|it| is_pool(it.actor)) {
         return (summary.newest <= head.complete()).then_some(true);
     }
-    let until = writer.map(|it| it.newest).unwrap_or_default().max(head.complete());
+    let until = writer.map_or_default(|it| it.newest).max(head.complete());
     if summary.newest <= until {
         return Some(true);
     }

@@ -209,7 +209,7 @@ impl Stream {
     }
 
     fn state(&self) -> State {
-        self.0.get(&[record::STATE]).map(State::of).unwrap_or_default()
+        self.0.get(&[record::STATE]).map_or_default(State::of)
     }
 
     /// Writes the state, and every cursor with it. `reconcile` explains why.

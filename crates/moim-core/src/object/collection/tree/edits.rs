@@ -218,7 +218,7 @@ impl Tree {
         let Some(Edited { reference, summary }) = edited else { return };
         self.page_id = reference.page.ids.own;
         let cell = Arc::get_mut(&mut self.cell).expect("a changed cell is not shared");
-        cell.summary = summary.map(Into::into).unwrap_or_default();
+        cell.summary = summary.map_or_default(Into::into);
         cell.origin = Origin::Page(reference);
         self.charge_view(self.node());
     }

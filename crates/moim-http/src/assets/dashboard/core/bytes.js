@@ -70,7 +70,7 @@ function decodeEscapes(text, pattern) {
 export function segments(bytes, keepsLines) {
   /** @type {{ text: string, isEscaped: boolean }[]} */
   const parts = [];
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const letter = letterAt(bytes, at);
     const length = letter ? lengthOf(bytes[at]) : 1;
     const isEscaped = !letter || (HIDDEN.test(letter) && !(keepsLines && "\n\t".includes(letter)));

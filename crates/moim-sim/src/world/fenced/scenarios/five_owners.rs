@@ -132,7 +132,7 @@ fn a_deposed_leader_does_not_read_a_part_of_a_step() {
         act.ask(b, Call::Write);
         act.ask(e, Call::GetString);
         act.heal(&links);
-        let seen = act.outcome(look).map(|outcome| replies(&outcome)).unwrap_or_default();
+        let seen = act.outcome(look).map_or_default(|outcome| replies(&outcome));
         let seen: Vec<_> = seen.iter().map(crate::step::text_of).collect();
         seen.windows(2).all(|pair| pair[0] == pair[1])
     };

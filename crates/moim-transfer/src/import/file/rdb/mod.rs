@@ -280,7 +280,7 @@ fn skip_numbers(input: &mut impl extent::Input, count: u8) -> Result<(), DumpErr
 pub(in crate::import) fn describe_type(body: &[u8]) -> String {
     match body {
         [MODULE_TYPE, rest @ ..] => {
-            let name = extent::number(&mut &*rest).map(module_name).unwrap_or_default();
+            let name = extent::number(&mut &*rest).map_or_default(module_name);
             format!("Moim has no modules, and the value has the module type {name}")
         }
         [kind, ..] => format!("Moim cannot store a value of the RDB type {kind}"),
