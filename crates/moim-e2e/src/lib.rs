@@ -171,10 +171,8 @@ pub fn built_binary(package: &str) -> Result<PathBuf> {
 
 /// The directory of the current cargo profile, such as `target/debug`.
 fn profile_directory() -> Result<PathBuf> {
-    let mut directory = env::current_exe()?;
-    directory.pop();
-    if directory.ends_with("deps") {
-        directory.pop();
-    }
-    Ok(directory)
+    let program = env::current_exe()?;
+    // Cargo puts a test into `build/PACKAGE/HASH/out`, and a program into the directory itself.
+    let depth = if program.parent().is_some_and(|it| it.ends_with("out")) { 5 } else { 1 };
+    Ok(program.ancestors().nth(depth).context("the program is in no build directory")?.to_owned())
 }
