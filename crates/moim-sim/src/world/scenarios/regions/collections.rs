@@ -264,10 +264,13 @@ fn failures_of_crossing_transactions(pairs: &[[&str; 2]], mutation: Option<Mutat
         plan.cache_bytes = 99_000_000;
         plan.background_removals_min = 1;
         plan.distance.trip_us = 10_000;
+        // The steps of a region with two copies always merge.
+        (plan.nodes, plan.by_centre) = (4, [2, 2, 0]);
+        (plan.shape.n, plan.shape.r, plan.shape.w) = (4, 3, 3);
     });
     world.common.options.mutation = mutation;
     let mut world = started(world);
-    let clients: Vec<_> = (0..6).map(|node| world.connect(node, NamespaceId(0)).unwrap()).collect();
+    let clients: Vec<_> = (0..4).map(|node| world.connect(node, NamespaceId(0)).unwrap()).collect();
     let mut failures = 0;
     for round in 0..5 {
         for (number, client) in clients.iter().enumerate() {
