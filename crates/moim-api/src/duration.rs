@@ -15,7 +15,8 @@ pub fn parse_ms(text: &str) -> Result<u64, String> {
             "'{text}' is not a duration; use a number with ms, s, m, h or d, such as 30m or 1.5s"
         )
     };
-    if text.bytes().filter(u8::is_ascii_digit).count() > DIGITS_MAX {
+    // `humantime` reads `30M` as months, but it is more likely a slip for minutes.
+    if text.contains('M') || text.bytes().filter(u8::is_ascii_digit).count() > DIGITS_MAX {
         return Err(invalid());
     }
     let duration = humantime::parse_duration(text).map_err(|_unparsed| invalid())?;
@@ -52,6 +53,7 @@ mod tests {
             "s",
             "-1s",
             "10S",
+            "30M",
             "9999999999999999d",
             "99999999999999999s",
             "18446744073709551615s 1000ms",

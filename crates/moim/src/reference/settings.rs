@@ -13,9 +13,9 @@ If nothing else sets the password, the server takes it from `MOIM_PASSWORD_FILE`
 `MOIM_PASSWORD`. The variable `MOIM_LOG` sets the log level, for example to `debug`.
 
 A setting with `_ms` in its name also takes a duration, such as `30m`, `1.5 s` or `1d 4h`. It is \
-rounded up to whole milliseconds. `m` means minutes, and `M` means months. A setting with `bytes` in \
+rounded up to whole milliseconds. A setting with `bytes` in \
 its name also takes a size, such as `500MB` or `1.5 GiB`. `KB` to `TB` are powers of ten, and `KiB` \
-to `TiB` are powers of two.
+to `TiB` and `K` to `T` are powers of two.
 
 A range applies while all other settings have their defaults. Some settings limit each other, as \
 their descriptions say.";

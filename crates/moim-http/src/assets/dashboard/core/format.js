@@ -62,7 +62,9 @@ export function size(bytes) {
   if (bytes == null) return NONE;
   const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
   const step = Math.min(units.length - 1, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
-  return `${number(bytes / 1024 ** step)} ${units[step]}`;
+  const value = bytes / 1024 ** step;
+  // Settings accept no thousands separator.
+  return `${formatNumber(value, { maximumFractionDigits: value < 10 ? 1 : 0, useGrouping: false })} ${units[step]}`;
 }
 
 /** @param {number | null | undefined} microseconds */
