@@ -45,7 +45,13 @@ impl World {
         self.expect_count("0", Level::Quorum, &large, 3)?;
         let missing: Vec<_> = (0..ATOMIC_SLOTS_MAX * 9 / 8).map(|it| format!("r:{it}")).collect();
         let bulk = format!("exists r:a r:b r:c r:d {}", missing.join(" "));
-        self.expect_count("0", Level::Quorum, &bulk, 3)
+        // `docs/reference/limits.md` says: "A command with a thousand keys needs several round trips, and can time out
+        // on slow links."
+        let has_slow_links = self.plan.latency_us.1 > 100_000;
+        match self.expect_count("0", Level::Quorum, &bulk, 3) {
+            Err((_, what)) if has_slow_links && what.contains("TIMEOUT") => Ok(()),
+            verdict => verdict,
+        }
     }
 
     /// Sends commands that `;` separates. All must succeed, and the last must return `count`.

@@ -268,7 +268,10 @@ impl<'world> Act<'world> {
             }
             Outcome::Failed(failure) if is_definite(failure) => End::Refused,
             Outcome::Failed(_) => {
-                let timeout_us = MS * u64::from(self.world.options().request_timeout_ms + 20);
+                // `docs/operations/data-centres.md` says: "A request without local levels gets three times"
+                let timeouts = if self.world.plan.regions() > 1 { 3 } else { 1 };
+                let timeout_us =
+                    MS * u64::from(timeouts * self.world.options().request_timeout_ms + 20);
                 request.end_us = request.end_us.max(request.start_us + timeout_us);
                 End::Unknown
             }
