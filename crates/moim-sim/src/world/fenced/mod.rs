@@ -268,8 +268,11 @@ impl<'world> Act<'world> {
             }
             Outcome::Failed(failure) if is_definite(failure) => End::Refused,
             Outcome::Failed(_) => {
-                // `docs/operations/data-centres.md` says: "A request without local levels gets three times"
-                let timeouts = if self.world.plan.regions() > 1 { 3 } else { 1 };
+                // A node that halts answers at once, although the request may have been given more time.
+                // `docs/reference/limits.md` says: "three more while a reachable owner works on it"
+                let has_halted =
+                    self.world.servers[request.node].halted_us >= Some(request.start_us);
+                let timeouts = if has_halted { 4 } else { 1 };
                 let timeout_us =
                     MS * u64::from(timeouts * self.world.options().request_timeout_ms + 20);
                 request.end_us = request.end_us.max(request.start_us + timeout_us);
