@@ -161,9 +161,31 @@ fn the_end_of_a_yield_reaches_a_node_behind_a_failed_link() {
 /// In this run, the last owner of a superseded write can send but not receive for two seconds.
 #[test]
 #[ignore = "slow"]
-fn a_superseded_write_is_repeated_after_each_timeout() {
+fn a_superseded_write_is_repeated_until_its_link_heals() {
     let workload = Some(Workload::Fenced);
     assert_passes(Settings { workload, ..Settings::of_seed(1_002_686) });
+    assert_passes(Settings { workload, operations: 2_250, ..Settings::of_seed(5_002_864) });
+}
+
+/// In this run, both owners of a prepared part have just been cut off from each other.
+#[test]
+#[ignore = "slow"]
+fn a_count_includes_a_part_whose_owners_are_cut_off() {
+    let (workload, settings) = (Some(Workload::Across), Settings::of_seed(5_003_801));
+    assert_passes(Settings { workload, operations: 2_250, one_fault: true, ..settings });
+}
+
+/// In this run, an owner restarts in a split, and a former group of its keys spans both sides.
+#[test]
+#[ignore = "slow"]
+fn a_restarted_owner_serves_reads_beside_a_former_group() {
+    let (workload, profile) = (Some(Workload::Collections), Some(Profile::SlowLoads));
+    assert_passes(Settings {
+        workload,
+        profile,
+        operations: 2_250,
+        ..Settings::of_seed(5_006_024)
+    });
 }
 
 /// In this run, an owner has served a write to a step, and crashes while it drains.
