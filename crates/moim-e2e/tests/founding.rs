@@ -1,7 +1,8 @@
 //! A cluster is founded exactly once: a crash does not block the founding, and a mistake in the
 //! configuration does not make a second cluster.
 
-use std::fs;
+use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Reply, Server, Workload, Writer, eventually, step};
@@ -162,8 +163,7 @@ fn founders_without_their_volumes_do_not_found_a_second_cluster() -> Result<()> 
 }
 
 /// Starts server 1 without `found`, `join` and a peer secret, and lets two servers join it.
-fn grow_from_one_server(shards: u16) -> Result<Cluster> {
-    let cluster = Cluster::with_shards(1, shards)?;
+fn grow_from_one_server(cluster: Cluster) -> Result<Cluster> {
     cluster.configure_all(|server| {
         small(server);
         server.found.clear();
@@ -176,12 +176,30 @@ fn grow_from_one_server(shards: u16) -> Result<Cluster> {
 #[test]
 #[ignore = "long, timed"]
 fn a_first_server_without_its_volume_does_not_found_a_second_cluster() -> Result<()> {
-    start_without_volumes(&grow_from_one_server(1)?, &[1])
+    start_without_volumes(&grow_from_one_server(Cluster::new(1)?)?, &[1])
+}
+
+/// The members' attempts have been timing out, and the host's network returns just as its server starts.
+#[test]
+#[ignore = "long, timed"]
+fn a_first_server_without_its_volume_does_not_found_a_cluster_after_an_outage_of_its_host()
+-> Result<()> {
+    let cluster = grow_from_one_server(Cluster::in_namespaces(1, 3)?)?;
+    for _ in 0..4 {
+        cluster.network().cut(&[1], &[2, 3])?;
+        cluster.kill(&[1])?;
+        fs::remove_dir_all(cluster.directory(1))?;
+        thread::sleep(Duration::from_millis(fastrand::u64(8_000..10_000)));
+        cluster.network().heal()?;
+        cluster.launch(1)?;
+        ensure_unready(&cluster, 1, "check that its data volume is mounted")?;
+    }
+    Ok(())
 }
 
 /// The first server starts on an empty disk while the others are down, so it founds a cluster.
 fn a_first_server_stops_serving_when_its_members_return(shards: u16) -> Result<()> {
-    let cluster = grow_from_one_server(shards)?;
+    let cluster = grow_from_one_server(Cluster::with_shards(1, shards)?)?;
     let written = Writer::fill(&cluster, &[1], workload())?;
     cluster.kill(&[1, 2, 3])?;
     fs::remove_dir_all(cluster.directory(1))?;

@@ -143,8 +143,11 @@ pub(super) async fn serve(
     session.enter_cluster(former_address, may_found, was_member).await?;
     let (inbox, shard) =
         ShardInbox::new(session.handle.view(NodeApi::hello), session.handle.mailbox());
-    let mut clients = Clients::open(&session, ports, inbox)?;
     let _present = session.shard.enter(shard);
+    while session.shard.has_signs() && session.handle.view(NodeApi::admission).is_ok() {
+        sleep(LOOK).await;
+    }
+    let mut clients = Clients::open(&session, ports, inbox)?;
     session.start_chores();
     spawn_local(chores::pass_time(session.handle.clone(), Arc::clone(&session.engine), passed));
     spawn_local(

@@ -38,6 +38,10 @@ const OWN_WAIT: Duration = Duration::from_secs(30);
 /// the existing cluster before it founds another one.
 const SUCCESSORS: usize = 4;
 
+/// While a member does not answer, its successors begin an attempt at this interval, or as soon as a
+/// longer one has timed out. The rest of a founder's wait is then left for the handshake.
+const SUCCESSOR_INTERVAL: Duration = Duration::from_millis(250);
+
 /// How an attempt ended.
 pub(super) enum Attempt {
     /// This node answered. A link is being established, unless one exists or the node was recently
@@ -113,6 +117,7 @@ impl Links {
                 };
             }
             let (mut is_unfinished, mut patience) = (false, Duration::ZERO);
+            let is_unanswered = matches!(attempt, Attempt::Failed(_));
             match attempt {
                 Attempt::Reported => {}
                 Attempt::Unfinished => is_unfinished = true,
@@ -148,6 +153,9 @@ impl Links {
                 let wait = backoff.next_after_unfinished(dialed.elapsed(), peers);
                 // Stop waiting if the peer connects, so that a later loss of that link is noticed.
                 tokio::time::timeout(wait, self.until_connected(peer)).await.ok();
+            } else if is_unanswered && expected.is_some_and(|node| self.is_successor_of(node)) {
+                let wait = backoff.next(patience).min(SUCCESSOR_INTERVAL);
+                tokio::time::sleep_until(dialed + wait).await;
             } else {
                 tokio::time::sleep(backoff.next(patience)).await;
             }

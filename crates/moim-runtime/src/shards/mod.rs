@@ -8,8 +8,9 @@
 //!
 //! The first node owns the shared ports. It hands client connections to the other nodes and collects their status.
 //!
-//! Locks are taken in the order pair, handle, mailbox, and are held only for a push.
+//! Locks are taken in the order pair or signs, handle, mailbox. Only the signs are held for longer than a push.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -52,6 +53,8 @@ pub struct Shards {
     settled: Vec<AtomicBool>,
     /// Whether a node that has left keeps data that the cluster may lack.
     keeps_data: AtomicBool,
+    /// The signs that the server belongs in another cluster. No node serves while there is one.
+    signs: Mutex<BTreeSet<String>>,
     /// The state of each pair of nodes, ordered by the higher number and then the lower one.
     pairs: Vec<Mutex<Pair>>,
     trays: Vec<Tray>,
@@ -102,6 +105,7 @@ impl Shards {
             joining,
             settled,
             keeps_data: AtomicBool::default(),
+            signs: Mutex::default(),
             pairs,
             trays: (0..count).map(|_| Tray::default()).collect(),
             audit: Audit::default(),
@@ -199,9 +203,37 @@ impl Shard {
 
     /// Registers this node and links it to the others, until the returned guard is dropped.
     pub fn enter(&self, handle: ShardHandle) -> Present {
+        let signs = self.shards.signs.lock();
+        if !signs.is_empty() {
+            handle.mailbox.push(Input::OtherCluster(true));
+        }
         *self.shards.handles[self.number].lock() = Some(handle);
+        drop(signs);
         self.connect();
         Present(self.clone())
+    }
+
+    /// Changes the signs that the server belongs in another cluster. All nodes then stop or resume serving together.
+    /// `on_change` gets the old and the new signs, and runs before any other change.
+    pub fn change_signs(
+        &self,
+        change: impl FnOnce(&mut BTreeSet<String>),
+        on_change: impl FnOnce(&BTreeSet<String>, &BTreeSet<String>),
+    ) {
+        let mut signs = self.shards.signs.lock();
+        let before = signs.clone();
+        change(&mut signs);
+        if *signs != before {
+            for handle in (0..self.count()).filter_map(|number| self.shards.handle(number)) {
+                handle.mailbox.push(Input::OtherCluster(!signs.is_empty()));
+            }
+            on_change(&before, &signs);
+        }
+    }
+
+    /// Whether there is a sign that the server belongs in another cluster.
+    pub fn has_signs(&self) -> bool {
+        !self.shards.signs.lock().is_empty()
     }
 
     /// Sets the hello for this node's future links.
