@@ -134,6 +134,19 @@ fn racing_sets_succeed_while_a_server_is_down_or_a_link_has_failed() -> Result<(
 
 #[test]
 #[ignore = "long, timed"]
+fn racing_sets_succeed_while_a_server_stops_and_starts() -> Result<()> {
+    let cluster = Cluster::start_with(5, |server| server.set("cluster.partitions", 256))?;
+    without_errors(&cluster, &[1, 2, 3, 4], ("SET", &["value"]), || {
+        (0..10).try_for_each(|_| {
+            cluster.stop(5)?;
+            cluster.restart(&[5])?;
+            cluster.await_all_up(&[1, 2, 3, 4, 5])
+        })
+    })
+}
+
+#[test]
+#[ignore = "long, timed"]
 fn a_failed_link_between_servers_with_shards_fails_no_update() -> Result<()> {
     for shards in 2..=4 {
         let cluster = Cluster::with_shards(3, shards)?.into_namespaces(3)?;

@@ -54,6 +54,10 @@ const LOOK: Duration = Duration::from_millis(10);
 /// How long a draining node waits for its peers' acknowledgements. Some peers may be down.
 const DRAIN_WAIT: Duration = Duration::from_secs(1);
 
+/// How long a drained node keeps answering. A racing write that began before all peers had heard of the stop may have
+/// to ask whether this node holds it.
+const LAST_QUESTIONS: Duration = Duration::from_millis(300);
+
 /// Time for the last answers to leave through the clients' sockets.
 const LAST_WORDS: Duration = Duration::from_millis(50);
 
@@ -617,7 +621,15 @@ impl NodeSession {
             }
             sleep(LOOK).await;
         }
+        let has_peers = self.handle.view(|node| {
+            let is_remote = |id| self.shard.find(id).is_none();
+            node.peers()
+                .iter()
+                .any(|it| it.state == PeerState::Up && is_remote(it.info.member.node))
+        });
+        let answering = sleep(if has_peers { LAST_QUESTIONS } else { Duration::ZERO });
         clients.see_off(patience.saturating_sub(begun.elapsed())).await;
+        answering.await;
         sleep(LAST_WORDS).await;
     }
 

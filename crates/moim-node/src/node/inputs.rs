@@ -290,7 +290,7 @@ impl Node {
             }
             MembershipMessage::Recovery(message) => self.on_recovery(from, *message),
             MembershipMessage::Draining => {
-                state.peers.leaves(from);
+                state.peers.leaves(from, state.now.mono_ms);
                 state.send_plain(from, Message::Membership(MembershipMessage::DrainHeard));
             }
             MembershipMessage::DrainHeard => state.drain.heard_by(from),

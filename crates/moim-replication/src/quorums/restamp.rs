@@ -131,7 +131,7 @@ impl Quorums {
             op.wait_for_slow_owner(state);
             op.repeat_after_outage(id, state);
             if op.depends_on_silent_owner(state) {
-                op.send_on_detours(id, state);
+                op.ask_silent_owners(id, state);
             }
             Self::restamp_later(id, state);
         }
@@ -170,7 +170,7 @@ impl Quorums {
         }
         if may_have_been_read && !op.may_have_been_read_and_evicted(state) {
             op.votes.await_returned(|_| true);
-            op.send_on_detours(id, state);
+            op.ask_silent_owners(id, state);
             return self.operations.insert(id, Operation::Write(op));
         }
         match op.origin.take() {

@@ -4,6 +4,7 @@
 //! returned it, and it must keep its timestamp. If C has had the later version all along, the write must get a new one.
 //! So the coordinator needs an answer from C, or proof that C has taken no part:
 //!
+//! - If C is draining, it gets no new requests, but still answers this one.
 //! - If a peer reaches C, the write goes there through that peer (`node_state/detours`).
 //! - If no node has heard from C since the write got its timestamp, C has returned it to no reader. The same holds if a step
 //!   has missed the write.
@@ -15,6 +16,7 @@ use moim_protocol::api::{Intent, ReplicaError};
 use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::OpId;
 use moim_protocol::rule::Safeguard;
+use moim_protocol::status::PeerState;
 use moim_state::node_state::NodeState;
 
 use super::Origin;
@@ -63,13 +65,8 @@ impl WriteOp {
     }
 
     fn may_have_served(&self, owner: NodeId, state: &NodeState) -> bool {
-        // A draining node answers all that it has received, unless it crashes. It gets no more requests until it
-        // restarts, which this node may learn only from its peers.
-        if state.peers.is_leaving(owner)
-            && !self.observers(state).any(|peer| state.peer_reaches(peer, owner))
-        {
-            return self.votes.of_owner(owner) == Some(&Vote::Waiting)
-                || self.exposure.disconnected == Some(owner);
+        if is_draining(owner, state) && self.votes.of_owner(owner) == Some(&Vote::Waiting) {
+            return true;
         }
         let has_lost = |node| state.has_lost_since(node, owner, self.exposure.stamped_mono_ms);
         !(has_lost(state.own())
@@ -89,26 +86,33 @@ impl WriteOp {
         })
     }
 
-    /// Sends the write through a peer to each awaited owner behind a failed link, unless it may still be on its way.
-    pub(super) fn send_on_detours(&mut self, id: OpId, state: &mut NodeState) {
+    /// Sends the write to each awaited owner that is draining or behind a failed link, unless it may still be on its way.
+    pub(super) fn ask_silent_owners(&mut self, id: OpId, state: &mut NodeState) {
         let now_ms = state.now.mono_ms;
-        if now_ms < self.repeats.next_detour_mono_ms
-            || state.feature_level() < FeatureLevel::SEVEN
-            || !state.keeps(Safeguard::Detours)
-        {
+        if now_ms < self.repeats.next_detour_mono_ms || !state.keeps(Safeguard::Detours) {
             return;
         }
         for owner in self.votes.awaited().collect::<Vec<_>>() {
             let reaches = |&peer: &NodeId| state.is_witness(peer) && state.are_linked(peer, owner);
             let via = self.observers(state).find(reaches);
-            if let Some(via) = via
+            if is_draining(owner, state) {
+                self.send_again(id, owner, state);
+            } else if let Some(via) = via
                 && !state.is_linked(owner)
+                && state.feature_level() >= FeatureLevel::SEVEN
             {
                 state.send(via, self.reveals(state), state.detour(owner, self.message(id, state)));
-                self.repeats.next_detour_mono_ms = now_ms
-                    + u64::from(state.options.silence_ms)
-                    + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64;
+            } else {
+                continue;
             }
+            self.repeats.next_detour_mono_ms = now_ms
+                + u64::from(state.options.silence_ms)
+                + (self.stored.encoded.len() / REPEAT_BYTES_PER_MS) as u64;
         }
     }
+}
+
+/// Whether a node has announced its stop, and still answers.
+fn is_draining(node: NodeId, state: &NodeState) -> bool {
+    state.peers.is_leaving(node) && state.peers.state(node) == PeerState::Up
 }

@@ -58,8 +58,8 @@ pub struct Peer {
     missed: u32,
     /// Whether [`Peers::take_overdue`] has returned it since it was last heard.
     is_overdue: bool,
-    /// Whether the peer has announced on this connection that it is draining.
-    leaving: bool,
+    /// When the peer has announced on this connection that it is draining.
+    leaving_mono_ms: Option<u64>,
     /// When the peer was removed from the cluster.
     left_mono_ms: Option<u64>,
     state: PeerState,
@@ -116,7 +116,7 @@ impl Peers {
             lateness: Lateness::default(),
             missed: 0,
             is_overdue: false,
-            leaving: false,
+            leaving_mono_ms: None,
             left_mono_ms: None,
             state: PeerState::Unreachable,
             since_mono_ms: mono_ms,
@@ -136,7 +136,7 @@ impl Peers {
             peer.heard_mono_ms = mono_ms;
             peer.pinged_mono_ms = None;
             peer.missed = 0;
-            peer.leaving = false;
+            peer.leaving_mono_ms = None;
             peer.lateness = Lateness::default();
             peer.judge(mono_ms, options);
         }
@@ -196,9 +196,9 @@ impl Peers {
     }
 
     /// Records that a peer is draining and accepts no more requests.
-    pub fn leaves(&mut self, node: NodeId) {
+    pub fn leaves(&mut self, node: NodeId, mono_ms: u64) {
         if let Some(peer) = self.by_id.get_mut(&node) {
-            peer.leaving = true;
+            peer.leaving_mono_ms = Some(mono_ms);
         }
     }
 
@@ -318,7 +318,7 @@ impl Peers {
 
     /// Whether a peer is up and not draining.
     pub fn is_reachable(&self, node: NodeId) -> bool {
-        self.by_id.get(&node).is_some_and(|peer| peer.state == PeerState::Up && !peer.leaving)
+        self.by_id.get(&node).is_some_and(|peer| peer.state == PeerState::Up && !peer.is_leaving())
     }
 
     /// Whether a peer counts as up in status figures. Unlike [`Self::is_reachable`], this tolerates
@@ -326,7 +326,7 @@ impl Peers {
     pub fn is_up(&self, node: NodeId) -> bool {
         self.by_id
             .get(&node)
-            .is_some_and(|peer| peer.connected && !peer.is_overdue && !peer.leaving)
+            .is_some_and(|peer| peer.connected && !peer.is_overdue && !peer.is_leaving())
     }
 
     /// Whether a peer has sent nothing since this time on the monotonic clock.
@@ -368,19 +368,19 @@ impl Peers {
 
     /// The peers for which [`Self::is_reachable`] does not hold, in order.
     pub(crate) fn unreachable(&self) -> impl Iterator<Item = NodeId> {
-        let lost = self.iter().filter(|(_, peer)| peer.state != PeerState::Up || peer.leaving);
+        let lost = self.iter().filter(|(_, peer)| peer.state != PeerState::Up || peer.is_leaving());
         lost.map(|(node, _)| node)
     }
 
-    /// When this node last heard from a peer that has failed. Zero if there is none.
+    /// When this node last heard from a peer that has failed, or stopped asking one that is draining. Zero if there is none.
     pub(crate) fn lost_heard_mono_ms(&self) -> u64 {
-        let failed = self.by_id.values().filter(|it| it.state != PeerState::Up && !it.leaving);
-        failed.map(|it| it.heard_mono_ms).max().unwrap_or(0)
+        let lost = self.by_id.values().filter(|it| it.state != PeerState::Up || it.is_leaving());
+        lost.map(|it| it.leaving_mono_ms.unwrap_or(it.heard_mono_ms)).max().unwrap_or(0)
     }
 
     /// Whether a peer has announced on its latest connection that it is draining.
     pub fn is_leaving(&self, node: NodeId) -> bool {
-        self.by_id.get(&node).is_some_and(|peer| peer.leaving)
+        self.by_id.get(&node).is_some_and(Peer::is_leaving)
     }
 
     /// All known peers.
@@ -392,6 +392,10 @@ impl Peers {
 impl Peer {
     pub fn state(&self) -> PeerState {
         self.state
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.leaving_mono_ms.is_some()
     }
 
     /// Whether this node has been connected to it since the start.

@@ -151,14 +151,34 @@ fn a_replaced_write_does_not_return_if_an_owner_has_restarted_behind_a_failed_li
     check_mutations(scenario, &[Mutation::Unguarded(Safeguard::SilentOwners)]);
 }
 
-/// Whether writes of one key succeed if all these nodes begin them at once, ten times.
-fn race(act: &mut Act<'_>, nodes: &[usize]) -> bool {
+/// Lets all these nodes begin a write of one key at once, ten times.
+fn begin_race(act: &mut Act<'_>, nodes: &[usize]) -> Vec<u64> {
     let mut looks = Vec::new();
     for _ in 0..10 {
         looks.extend(nodes.iter().map(|&node| act.begin_put(node, "raced", "value")));
         act.wait(10 * MS);
     }
-    looks.into_iter().all(|look| act.is_written(look))
+    looks
+}
+
+/// Whether all writes of such a race succeed.
+fn race(act: &mut Act<'_>, nodes: &[usize]) -> bool {
+    begin_race(act, nodes).into_iter().all(|look| act.is_written(look))
+}
+
+/// E hears of C's stop later than the others, so they cannot rule out that it reads from C.
+#[test]
+fn racing_writes_succeed_while_an_owner_stops() {
+    let scenario: Scenario = |act, [a, b, c, d, e]| {
+        act.cut(&[(c, e)], Cut::Hold);
+        act.world.hand(c, Input::Stop);
+        let looks = begin_race(act, &[a, b, d]);
+        act.heal(&[(c, e)]);
+        act.wait(MOMENT_US);
+        act.world.crash_now(c, true);
+        looks.into_iter().all(|look| act.is_written(look))
+    };
+    check_mutations(scenario, &[Mutation::Unguarded(Safeguard::Detours)]);
 }
 
 #[test]
