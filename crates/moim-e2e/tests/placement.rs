@@ -309,6 +309,31 @@ fn servers_that_join_two_hosts_keep_three_copies_and_spread_to_a_third_host() ->
     ensure_copies_on_hosts(&cluster, 3)
 }
 
+/// The host has both the old and the new owner of each key that moves.
+#[test]
+#[ignore = "long"]
+fn a_host_that_is_cut_off_while_a_server_joins_it_fails_no_request() -> Result<()> {
+    let cluster = on_hosts(5, &[1, 1, 2, 2, 3, 3])?;
+    cluster.configure(6, |it| it.set("node.background_bytes_per_second_max", 1 << 20));
+    cluster.start_founders()?;
+    let workload = Workload { keys: 3_000, value_bytes: 2_000, ..Workload::default() };
+    let written = Writer::fill(&cluster, &[1], workload)?;
+    let mut client = cluster.redis(1)?;
+    cluster.launch(6)?;
+    wait_until("the join has begun", || Ok(cluster.members(1)?.len() == 6))?;
+    cluster.network().cut(&[3], &[1, 2])?;
+    for key in 0..100 {
+        let reply = client.call(&["INCR", &format!("number:{key}")])?;
+        ensure!(reply == Reply::Integer(1), "number:{key}: {reply}");
+    }
+    ensure!(client.expect(&["DBSIZE"])? == Reply::Integer(3_100));
+    written.verify(&cluster, &[3])?;
+    ensure!(cluster.ring_change(1)?["stage"] == "moving", "the join has ended before the cut");
+    cluster.network().heal()?;
+    cluster.await_stable_ring(&[1, 6], 6)?;
+    written.verify(&cluster, &[6])
+}
+
 #[test]
 #[ignore = "long"]
 fn a_cluster_of_release_7_keeps_its_ring_until_the_doctors_remedy_separates_the_copies()

@@ -190,12 +190,6 @@ impl AdmittedRequest {
             .map(|(_, &owner)| owner)
     }
 
-    /// The groups of owners that a read must hear from, each with the number of answers needed.
-    pub fn readers(&self) -> impl Iterator<Item = (Voters, u8)> {
-        let groups = self.sets.voters_for(self.r, &self.centres).into_iter();
-        groups.map(|voters| (voters, voters.threshold(|copies| self.r.resolve(copies))))
-    }
-
     /// The number of current owners that a read may ask, and the number that must answer.
     pub fn readers_in_force(&self) -> (u8, u8) {
         let groups = self.sets.voters_for(self.r, &self.centres);

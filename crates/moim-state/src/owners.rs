@@ -154,12 +154,20 @@ impl Voters {
     /// Returns how many replies from the whole group guarantee enough from both the current and the future owners.
     /// `needed` gives the replies required from a set of a given size.
     pub fn threshold(self, needed: impl Fn(u8) -> u8) -> u8 {
-        if self.next == 0 {
-            return needed(self.count());
-        }
-        let all = count(self.in_force | self.next);
-        let of = |set: u8| all - set + needed(set);
-        of(self.count()).max(of(self.count_next()))
+        self.threshold_without(0, needed)
+    }
+
+    /// Like [`Self::threshold`], if the owners in the bit mask `failed` will not reply.
+    pub fn threshold_without(self, failed: u32, needed: impl Fn(u8) -> u8) -> u8 {
+        let of =
+            |set: u32| count((self.in_force | self.next) & !set & !failed) + needed(count(set));
+        if self.next == 0 { of(self.in_force) } else { of(self.in_force).max(of(self.next)) }
+    }
+
+    /// Returns the current and the future owners as separate groups.
+    pub fn each_set(self) -> impl Iterator<Item = Self> {
+        let sets = [self.in_force, self.next].into_iter().filter(|&set| set != 0);
+        sets.map(|in_force| Self { in_force, next: 0 })
     }
 
     /// Returns the number of current owners that must hold a version before a read can have returned it, if reads ask
@@ -210,6 +218,15 @@ mod tests {
         let nowhere = Centres::from(&[0, 0b1_1111]);
         let voters = OwnerSets::at_rest(5).voters_for(Level::LocalOne, &nowhere);
         assert_eq!(voters[0].count(), 5, "without local owners, all owners count");
+    }
+
+    #[test]
+    fn the_owners_that_stay_suffice_once_the_others_have_failed() {
+        // Owner 3 replaces owner 2.
+        let voters = OwnerSets { in_force: 3, next: 0b1011 }.voters();
+        let needed = [0b0000, 0b0001, 0b0100, 0b1000, 0b1100, 0b0011]
+            .map(|failed| voters.threshold_without(failed, majority));
+        assert_eq!(needed, [3, 3, 3, 3, 2, 3]);
     }
 
     #[test]

@@ -125,28 +125,26 @@ impl Quorums {
             return SmallVec::from_iter([(admitted.sets.voters(), 1)]);
         }
         let lasting = |copies| Self::lasting(admitted.usual.0.resolve(copies), copies, state);
-        if admitted.sets.is_moving() && state.is_any_full() {
-            // One threshold for both sets can ask for a copy more than is needed, and a new owner
-            // may have no room for that.
-            let sets = groups.iter().flat_map(|readers| [readers.in_force, readers.next]);
-            let sets = sets.filter(|&set| set != 0).map(|in_force| Voters { in_force, next: 0 });
-            return sets.map(|set| (set, lasting(set.count()))).collect();
-        }
-        groups.into_iter().map(|readers| (readers, readers.threshold(lasting))).collect()
+        groups
+            .into_iter()
+            .flat_map(Voters::each_set)
+            .map(|set| (set, lasting(set.count())))
+            .collect()
     }
 
-    /// The further quota of a read across regions, so that the steps of this region see its result.
+    /// The further quotas of a read across regions, so that the steps of this region see its result.
     pub(super) fn local_write_back(
         admitted: &AdmittedRequest,
         state: &NodeState,
-    ) -> Option<(Voters, u8)> {
+    ) -> SmallVec<(Voters, u8), 1> {
         if admitted.voting != Voting::Regional || admitted.placing.is_narrow {
-            return None;
+            return SmallVec::new();
         }
         let local = admitted.sets.voters_for(Level::LocalQuorum, &admitted.centres)[0];
-        local
-            .is_reached(Level::Quorum, &admitted.owners, |it| state.can_ask(it))
-            .then(|| (local, local.threshold(majority)))
+        if !local.is_reached(Level::Quorum, &admitted.owners, |it| state.can_ask(it)) {
+            return SmallVec::new();
+        }
+        local.each_set().map(|set| (set, majority(set.count()))).collect()
     }
 
     /// The number of current owners that must hold a version before a read may have returned it.

@@ -95,7 +95,7 @@ impl ReadOp {
             self.holders.iter().filter(|it| matches!(it.reply, HolderReply::Object(Some(_))));
         let counts: Vec<(NodeId, usize)> =
             copies.map(|it| (it.node, self.count_agreeing(it))).collect();
-        let needed = usize::from(self.admitted().needs_r());
+        let needed = usize::from(self.needed());
         if counts.iter().all(|&(_, count)| count < needed) {
             if self.count(|reply| matches!(reply, HolderReply::Unasked)) > 0 {
                 return Unreadable::AskMore;

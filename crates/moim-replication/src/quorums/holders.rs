@@ -320,6 +320,29 @@ impl ReadOp {
         self.holders.iter().filter(|holder| wanted(&holder.reply)).count()
     }
 
+    /// The number of answers that the read needs. While the key moves, any that many must reach R among the current
+    /// owners and among the next ones. Fewer suffice if the owners that leave and arrive have failed, as on one host.
+    #[inline]
+    pub(super) fn needed(&self) -> u8 {
+        let admitted = self.admitted();
+        if !admitted.sets.is_moving() {
+            return admitted.needs_r();
+        }
+        let failed = self.failed_owners();
+        let groups = admitted.sets.voters_for(admitted.r, &admitted.centres).into_iter();
+        groups.map(|it| it.threshold_without(failed, |copies| admitted.r.resolve(copies))).sum()
+    }
+
+    /// A bit for each owner that has failed.
+    fn failed_owners(&self) -> u32 {
+        let failed = self.holders.iter().filter(|it| matches!(it.reply, HolderReply::Failed(_)));
+        let owners = &self.admitted().owners;
+        failed
+            .filter_map(|it| owners.iter().position(|&owner| owner == it.node))
+            .map(|at| 1 << at)
+            .sum()
+    }
+
     /// The number of answers that count towards R.
     pub(super) fn answered(&self) -> u8 {
         u8::try_from(self.heard().answered())
@@ -358,14 +381,13 @@ impl ReadOp {
             CopyState::Known(held) => held.is_some() || is_in_force(holder.node),
             CopyState::Unknown => false,
         };
-        heard.answered() >= usize::from(self.admitted().needs_r())
-            && !self.holders.iter().any(would_know)
+        heard.answered() >= usize::from(self.needed()) && !self.holders.iter().any(would_know)
     }
 
     /// Whether the read needs fallbacks to reach its level.
     pub(super) fn is_sloppy(&self) -> bool {
         let owners = self.holders.iter().filter(|holder| !holder.is_fallback && holder.knows());
-        owners.count() < usize::from(self.job.admitted.needs_r())
+        owners.count() < usize::from(self.needed())
     }
 
     /// Whether the holder was asked and is still expected to answer soon.
@@ -391,7 +413,7 @@ impl ReadOp {
         let admitted = &self.job.admitted;
         let owner_at = |node| admitted.owners.iter().position(|&owner| owner == node);
         let mut missing = None;
-        for (voters, needed) in admitted.readers() {
+        for voters in admitted.sets.voters_for(admitted.r, &admitted.centres) {
             let is_of = |holder: &&Holder| owner_at(holder.node).is_some_and(|at| voters.has(at));
             let (mut answered, mut asked, mut unasked) = (0, 0, 0);
             for holder in self.holders.iter().filter(is_of) {
@@ -402,7 +424,8 @@ impl ReadOp {
                     HolderReply::Failed(_) => {}
                 }
             }
-            let needed = usize::from(needed);
+            let resolve = |copies| admitted.r.resolve(copies);
+            let needed = usize::from(voters.threshold_without(self.failed_owners(), resolve));
             if answered + asked + unasked < needed {
                 let is_heard = self.holders.iter().any(|holder| self.is_awaited(holder));
                 return Some(if is_heard { ReadStep::Wait } else { ReadStep::Impossible });
@@ -422,7 +445,7 @@ impl ReadOp {
         {
             return missing;
         }
-        let needed = usize::from(self.job.admitted.needs_r());
+        let needed = usize::from(self.needed());
         let heard = self.heard();
         let (answered, ReplyCounts { asked, unasked, awaited, .. }) = (heard.answered(), heard);
         // Too few owners will answer soon, so a fallback is needed.
@@ -453,7 +476,7 @@ impl ReadOp {
 
     /// Once R holders have answered, decides whether any of their objects still have to be fetched.
     fn reconcile(&self) -> ReadStep {
-        debug_assert!(self.answered() >= self.admitted().needs_r(), "fewer than R have answered");
+        debug_assert!(self.answered() >= self.needed(), "fewer than R have answered");
         let at_hand = |holder: &&Holder| {
             matches!(holder.reply, HolderReply::Object(_)) && !holder.is_empty_handed()
         };

@@ -465,7 +465,7 @@ impl Quorums {
     }
 
     fn answer_read(&mut self, read: Box<ReadOp>, state: &mut NodeState) {
-        debug_assert!(read.answered() >= read.admitted().needs_r(), "fewer than R have answered");
+        debug_assert!(read.answered() >= read.needed(), "fewer than R have answered");
         let wall_ms = read.job.admitted.admitted_wall_ms;
         Self::observe_latency(&read.job.origin, read.job.admitted.started_mono_ms, state);
         state.stats.read_hedges_won += u64::from(read.hedge_won());
@@ -670,7 +670,7 @@ impl Quorums {
             let outcome = unavailable(Intent::Read, admitted.r, (admitted.needs_r(), 0), missing);
             return self.finish(read.job.origin, outcome, state);
         }
-        let counts = (read.job.admitted.needs_r(), read.answered());
+        let counts = (read.needed(), read.answered());
         let missing = read.holders.iter().filter_map(|holder| match &holder.reply {
             HolderReply::Failed(why) => Some((holder.node, why.clone())),
             HolderReply::Asked(..) => Some((holder.node, ReplicaError::NoAnswer(waited_ms))),
