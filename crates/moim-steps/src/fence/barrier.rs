@@ -199,7 +199,7 @@ impl Fence {
     }
 
     /// Stops a question from waiting for the votes that have ended or are overdue. Returns whether its answer would be
-    /// incomplete. That is allowed only beside a full disk, and for a listing or count in a split of a sloppy namespace.
+    /// incomplete. That is allowed only for a listing or count in a split of a sloppy namespace.
     ///
     /// A refill goes on even then. It may be the only way to get a majority that can settle the vote.
     fn review_votes(&self, question: &mut Question, state: &NodeState) -> bool {
@@ -214,7 +214,7 @@ impl Fence {
             let may_merge = !is_backup
                 && state.placement.policy(id.namespace).is_some_and(|it| it.sloppy)
                 && !group.voters.is_majority(|it| state.can_ask(it));
-            is_incomplete |= is_overdue && !may_merge && !state.has_full_disk(group.voters.all());
+            is_incomplete |= is_overdue && !may_merge;
             !is_overdue
         });
         if question.votes.len() < before {

@@ -46,7 +46,7 @@ pub enum Outlook {
     Soon,
     /// The outcome of its step has been unknown for a long time, or this node cannot learn it.
     Stuck,
-    /// The part is stuck in a split of a sloppy namespace, or beside a full disk. Listings go on without it.
+    /// The part is stuck in a split of a sloppy namespace. Listings go on without it.
     Ignored,
 }
 

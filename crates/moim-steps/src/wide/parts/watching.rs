@@ -15,9 +15,7 @@ use moim_state::locks::{Lock, voting_of};
 use moim_state::node_state::NodeState;
 
 use super::state::{Parts, PartsPhase, SentPart, Verdict, is_prepared};
-use crate::wide::probes::{
-    HOME_MS_MAX, SECOND_MS, Watch, has_majority, is_first_linked_owner, owners_of,
-};
+use crate::wide::probes::{HOME_MS_MAX, SECOND_MS, Watch, has_majority, is_first_linked_owner};
 use crate::wide::recovery::{Goal, lost_outcome};
 use crate::wide::requests::{Cx, Terms};
 use crate::wide::state::Wide;
@@ -45,11 +43,10 @@ fn update_outlook(id: &PartId, watch: &Watch, state: &mut NodeState) {
     let oldest_ms = GUARD_TIMEOUTS * u64::from(state.options.request_timeout_ms);
     let is_overdue =
         watch.is_overdue(state) || watch.since_mono_ms + oldest_ms <= state.now.mono_ms;
-    let is_full = || state.has_full_disk(owners_of(namespace, voting, anchor, state).into_iter());
     let is_cut_off = !has_majority(namespace, voting, anchor, state);
     let is_sloppy = || state.placement.policy(namespace).is_some_and(|it| it.sloppy);
     let outlook = match () {
-        () if (is_cut_off && is_sloppy()) || (is_overdue && is_full()) => Outlook::Ignored,
+        () if is_cut_off && is_sloppy() => Outlook::Ignored,
         () if is_cut_off || is_overdue => Outlook::Stuck,
         () => Outlook::Soon,
     };

@@ -45,6 +45,13 @@ impl Scene<'_> {
         Ok(filter)
     }
 
+    fn set_room(&mut self, room: DiskRoom) {
+        for node in self.nodes {
+            self.act.world.hand(node, Input::DiskRoom(room));
+        }
+        self.wait(MOMENT_US);
+    }
+
     /// Sends a request while D has not finished its part, and checks the reply.
     fn expect_after_commit(&mut self, send: fn(&mut Self) -> u64, expected: &str) -> Verdict {
         let filter = self.commit(BOTH)?;
@@ -72,22 +79,38 @@ fn requests_after_the_reply_wait_for_the_writes() {
 
 #[test]
 fn a_read_does_not_miss_a_part_that_full_disks_keep_open() {
-    let scenario: Scenario = |it, nodes @ [a, ..]| {
+    let scenario: Scenario = |it, [a, ..]| {
         let filter = it.commit(BOTH)?;
-        let set_room = |it: &mut Scene<'_>, room| {
-            for node in nodes {
-                it.act.world.hand(node, Input::DiskRoom(room));
-            }
-            it.wait(MOMENT_US);
-        };
-        set_room(it, DiskRoom::Exhausted);
+        it.set_room(DiskRoom::Exhausted);
         let look = it.plain(a, "SECOND", Action::Get);
         let reply = it.reply(look);
-        set_room(it, DiskRoom::Enough);
+        it.set_room(DiskRoom::Enough);
         it.restore(filter);
         if reply == "1" || reply.contains("Failed") { Ok(()) } else { Err(format!("got {reply}")) }
     };
     check(scenario, &[WideRule::GetWaits]);
+}
+
+#[test]
+fn a_listing_and_a_count_fail_beside_a_part_that_full_disks_keep_open() {
+    let scenario: Scenario = |it, [a, ..]| {
+        let filter = it.commit(BOTH)?;
+        it.set_room(DiskRoom::Exhausted);
+        // The part is overdue by then.
+        it.wait(12_000 * MS);
+        let partition =
+            it.act.world.latest_record().unwrap().ring.partition_of(it.second.as_bytes());
+        let range = it.act.world.range_around(partition, 99);
+        let count = Action::Count { from: range.from.0 };
+        let looks = [Action::Keys(Box::new(range)), count].map(|action| it.plain(a, "", action));
+        let failures = looks.map(|look| matches!(it.act.outcome(look), Some(Outcome::Failed(_))));
+        it.set_room(DiskRoom::Enough);
+        it.restore(filter);
+        ensure(failures == [true, true])?;
+        it.wait(12_000 * MS);
+        it.ends_with("1;1")
+    };
+    check(scenario, &[WideRule::ListingsWait]);
 }
 
 #[test]
