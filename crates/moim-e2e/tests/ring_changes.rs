@@ -1,6 +1,8 @@
-//! Queues are busy while the ring changes on slow disks. Nothing fails, so no request may fail.
+//! Queues are busy while the ring changes on slow disks. Nothing fails, so no request may fail. No key expires early.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use moim_e2e::{Cluster, Reply, Server};
@@ -34,7 +36,7 @@ fn change_under_load(cluster: &Cluster, change: impl FnOnce() -> Result<()>) -> 
     cluster.moim(&create)?.successful()?;
     cluster.slow_disks(SLOW)?;
     let is_over = &AtomicBool::new(false);
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         let queues = [("0", "a"), ("0", "b"), ("0", "c"), ("0", "d"), ("log", "e")];
         let clients =
             queues.map(|(name, key)| scope.spawn(move || use_queue(cluster, name, key, is_over)));
@@ -75,5 +77,36 @@ fn no_request_fails_while_a_server_adds_shards() -> Result<()> {
         cluster.configure(2, |it| it.set("node.shards", 3));
         cluster.restart(&[2])?;
         cluster.await_stable_ring(&[1, 2, 3], 5)
+    })
+}
+
+/// Six servers join three, so most keys lose most of their owners. Each key is read only once, because a read repairs it.
+#[test]
+#[ignore = "long"]
+fn keys_that_are_about_to_expire_move_to_their_new_owners() -> Result<()> {
+    const KEYS: u32 = 1_000;
+    const APART: Duration = Duration::from_millis(20);
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("cluster.partitions", 256);
+    })?;
+    let (mut client, mut deadlines) = (cluster.redis(1)?, Vec::new());
+    for number in 0..KEYS {
+        let (key, lifetime) = (format!("key:{number}"), Duration::from_secs(4) + APART * number);
+        let write: &[&str] =
+            if number % 2 == 0 { &["SET", &key, "v"] } else { &["SADD", &key, "v"] };
+        client.expect(write)?;
+        deadlines.push((key.clone(), Instant::now() + lifetime));
+        client.expect(&["PEXPIRE", &key, &lifetime.as_millis().to_string()])?;
+    }
+    thread::scope(|scope| {
+        let join = scope.spawn(|| cluster.join(&[4, 5, 6, 7, 8, 9]));
+        for (key, deadline) in deadlines {
+            let left = || deadline.saturating_duration_since(Instant::now());
+            thread::sleep(left().saturating_sub(Duration::from_secs(1)));
+            let exists = client.expect(&["EXISTS", &key])? == Reply::Integer(1);
+            ensure!(exists || left() < Duration::from_millis(250), "{key} has vanished early");
+        }
+        join.join().expect("the join returns its errors")
     })
 }

@@ -59,8 +59,6 @@ struct Act<'world> {
     retries: usize,
     /// The latest time that any clock has shown, in Unix milliseconds. Clocks can be set back.
     latest_ms: u64,
-    /// How long before its deadline a value may be missing. `docs/internals/edge-cases.md` says: "The key can vanish early"
-    margin_ms: u64,
 }
 
 impl World {
@@ -79,7 +77,6 @@ impl World {
             ledger: Ledger::default(),
             retries: 0,
             latest_ms: self.reclaimed_ms + skew_ms,
-            margin_ms: if self.plan.nemesis.has_any(&RING_CHANGES) { 2 * skew_ms } else { 0 },
             world: self,
         };
         let played = act.play().and_then(|()| cuts::play(act.world, act.random));
@@ -170,7 +167,7 @@ impl Act<'_> {
         self.world.count("backups");
         self.ledger.collect(&mut self.world.looked);
         self.latest_ms = self.latest_ms.max(self.world.wall_ms_max());
-        self.ledger.judge(&backup, self.latest_ms + self.margin_ms).map(|()| true)
+        self.ledger.judge(&backup, self.latest_ms).map(|()| true)
     }
 
     fn read_partition(&mut self, id: NamespaceId, partition: Partition) -> Option<Entries> {

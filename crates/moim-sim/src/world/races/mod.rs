@@ -59,12 +59,9 @@ const CLOCK_FAULTS: [Fault; 4] =
 type Verdict = Result<(), (Property, String)>;
 
 impl World {
-    /// Whether all nodes see a key expire at the same moment. Each compares the deadline with its own clock. Of a ring
-    /// change, `docs/internals/edge-cases.md` says: "The key can vanish early, because it is not moved."
+    /// Whether all nodes see a key expire at the same moment. Each compares the deadline with its own clock.
     fn has_exact_deadlines(&self) -> bool {
-        !self.plan.has_unequal_clocks()
-            && !self.plan.nemesis.has_any(&CLOCK_FAULTS)
-            && self.plan.spares == 0
+        !self.plan.has_unequal_clocks() && !self.plan.nemesis.has_any(&CLOCK_FAULTS)
     }
 
     /// Whether a plain `SET` has failed because one owner is down, or has restarted since it began.
