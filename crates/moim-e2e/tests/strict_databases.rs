@@ -119,10 +119,12 @@ fn write_in_vain(cluster: &Cluster, server: u16, number: usize) -> Result<()> {
     ensure_refused(&client.call(&["EXEC"])?, "EXEC")?;
     let response = cluster.put(server, &format!("/v1/kv/0/{key}"), "late")?;
     ensure!(response.status == 503 && response.json()?["maybe_applied"] == false, "{response:?}");
-    let mut memcached = TcpStream::connect(cluster.addresses(server).memcached())?;
-    write!(memcached, "set {key} 0 0 4\r\nlate\r\n")?;
-    let line = BufReader::new(memcached).lines().next().context("no reply")??;
-    ensure!(line.starts_with("SERVER_ERROR"), "{line}");
+    for request in [format!("set {key} 0 0 4\r\nlate"), format!("gat 60 {key}")] {
+        let mut memcached = TcpStream::connect(cluster.addresses(server).memcached())?;
+        write!(memcached, "{request}\r\n")?;
+        let line = BufReader::new(memcached).lines().next().context("no reply")??;
+        ensure!(line.starts_with("SERVER_ERROR") && !line.contains("TIMEOUT"), "{line}");
+    }
     Ok(())
 }
 

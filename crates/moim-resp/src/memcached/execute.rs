@@ -152,7 +152,8 @@ fn retrieve(connection: &Rc<Connection>, operation: Operation, keys: Arguments<'
     keys.skip(0).try_for_each(|key| check_access(connection, operation.redis_name(), key))?;
     let job_at = move |connection: &Rc<Connection>, keys: Arguments<'_>, at: usize| {
         let key = keys.get(at);
-        let style = Style::Listed { key: buffer_pool::key(key), is_last: at + 1 == keys.len() };
+        let (is_last, has_others) = (at + 1 == keys.len(), keys.len() > 1);
+        let style = Style::Listed { key: buffer_pool::key(key), is_last, has_others };
         job(connection, key, b"", operation, style)
     };
     Ok(match keys.len() {

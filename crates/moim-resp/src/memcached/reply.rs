@@ -36,7 +36,7 @@ pub(super) enum Style {
     /// One word, or the number that `incr` and `decr` return.
     Status,
     /// One key of `get` and its relatives. The last key's reply includes `END`.
-    Listed { key: Bytes, is_last: bool },
+    Listed { key: Bytes, is_last: bool, has_others: bool },
     /// The reply to a meta command.
     Meta(MetaStyle),
     /// A packet of the binary protocol.
@@ -121,7 +121,7 @@ impl CustomShape for ItemShape {
         }
         match &self.style {
             Style::Status => self.status(answer),
-            Style::Listed { key, is_last } => self.listed(key, answer, *is_last),
+            Style::Listed { key, is_last, .. } => self.listed(key, answer, *is_last),
             Style::Meta(style) if style.is_quiet && self.is_usual(&answer) => Reply::Silence,
             Style::Meta(style) => self.meta(style, answer, server.node.now().wall_ms),
             Style::Binary(response) => response.reply(self.operation.kind, answer),
@@ -163,7 +163,9 @@ impl ItemShape {
             Outcome::Failed(
                 failure @ (Failure::NoQuorum { .. }
                 | Failure::Unavailable { intent: Intent::Read, .. }),
-            ) if matches!(self.style, Style::Listed { .. }) && self.operation.expiry.is_some() => {
+            ) if matches!(self.style, Style::Listed { has_others: true, .. })
+                && self.operation.expiry.is_some() =>
+            {
                 Err(failure::done_in_part(&failed(failure)))
             }
             Outcome::Failed(failure) => Err(failed(failure)),
