@@ -20,6 +20,12 @@ const RECLAIM_TIME: Duration = Duration::from_secs(75);
 fn run(cluster: &Cluster, server: u16, commands: &str) -> Result<String> {
     let (mut client, mut replies) = (cluster.redis(server)?, Vec::new());
     for command in commands.replace('@', "{tag}").split("; ") {
+        if let Some(key) = command.strip_prefix("HTTP-DELETE {tag}") {
+            let response =
+                cluster.http(server, "DELETE", &format!("/v1/kv/0/%7Btag%7D{key}"), "")?;
+            ensure!(response.status == 204, "{response:?}");
+            continue;
+        }
         replies.push(match client.expect(&command.split(' ').collect::<Vec<_>>())? {
             Reply::Integer(number) => number.to_string(),
             other => other.text().unwrap_or_default(),
@@ -107,6 +113,8 @@ const MERGES: &[[&str; 5]] = &[
     ["RPUSH # old", "RPUSH # new", "MULTI; LRANGE # 0 -1; DEL #; EXEC", "LINDEX # 0", "new"],
     ["SADD # old", "MULTI; DEL #; SADD # own; EXEC", "SADD # new", "SCARD #", "2"],
     ["SADD # old", "DEL # other", "SADD # new", "SCARD #; SISMEMBER # new", "1 1"],
+    ["HSET # old 1", "HTTP-DELETE #; HTTP-DELETE #", "HSET # new 1", "HLEN #; HGET # new", "1 1"],
+    ["HSET # user ann; EXPIRE # 900", "HTTP-DELETE #", "HSET # seen 1", "EXISTS #", "0"],
     ["ZADD # 2 m", "ZREM # m", "ZADD # 2 m", "ZCARD #", "1"],
     ["SADD # m", "SREM # m", "SADD # m", "SCARD #", "1"],
     ["HSET # f 1", "HDEL # f", "HSET # f 1", "HLEN #", "1"],

@@ -168,7 +168,7 @@ async fn attempt(run: &Run, operation: Operation) -> Result<OperationResult, Ref
         }
         Verb::Delete => {
             none(&operation, &["value", "ttl"])?;
-            Ok(written(operation::write(site, &place, Action::Delete { context }, wanted).await?))
+            Ok(written(operation::delete(site, &place, context, wanted).await?))
         }
         Verb::Put => {
             none(&operation, &["r"])?;

@@ -6,7 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::header::HeaderName;
-use moim_commands::Contents;
+use moim_commands::program::Code;
+use moim_commands::{Contents, KeyType, OwnedArguments};
 use moim_core::NamespaceId;
 use moim_core::clock::Hlc;
 use moim_core::object::{Collection, Context, Version};
@@ -14,6 +15,8 @@ use moim_core::quorum::Level;
 use moim_protocol::api::{Action, Expiry, Failure, Found, Intent};
 use moim_protocol::consistent::Token;
 use moim_protocol::found::COPIED_BYTES_MAX;
+use moim_protocol::namespace::Conflict;
+use moim_protocol::program::Program;
 use moim_protocol::{Outcome, Request};
 use moim_runtime::context_text;
 
@@ -203,6 +206,42 @@ pub(super) async fn read_counted(
     drop(found);
     share.grow(bytes).await?;
     read(site, place, wanted).await
+}
+
+/// Deletes a key. A plain deletion would win over the elements that the other side of a split adds to a collection. So
+/// where writes merge, a collection is deleted by `DEL`, which removes only the elements that it has seen.
+pub(super) async fn delete(
+    site: &Site,
+    place: &NamespacedKey,
+    context: Option<Context>,
+    wanted: Wanted,
+) -> Result<Written, Refusal> {
+    let may_merge = site.context.handle.view(|node| {
+        node.namespaces().get(place.namespace).is_some_and(|it| {
+            it.conflict == Conflict::Lww && !it.is_cache() && (it.sloppy || it.w != Level::Quorum)
+        })
+    });
+    // An emptied collection has no type.
+    if may_merge
+        && !place.is_consistent
+        && let Outcome::Found(found) = place.send(site, Action::Peek, wanted).await?
+        && found.key_type() != Some(KeyType::String)
+        && let Some(Context::Lww(read)) = found.context
+        && context.as_ref().is_none_or(|it| matches!(it, Context::Lww(seen) if *seen <= read))
+    {
+        let command = OwnedArguments::gather([&b"DEL"[..], &place.key].into_iter());
+        let action = Action::Run(Box::new(Program::of(Code::single(command), [])));
+        return match place.send(site, action, wanted).await? {
+            Outcome::Failed(failure) => Err(site.refuse(&failure, Intent::Write)),
+            outcome if outcome.reply().is_some_and(|reply| !reply.is_error()) => {
+                // A step does not report its timestamp. With equal clocks, it is below the next millisecond.
+                let version = read.max(Hlc::from_millis(site.context.handle.now().wall_ms + 1));
+                Ok(Written { context: place.context_text(&Context::Lww(version)), version })
+            }
+            _ => Err(unexpected()),
+        };
+    }
+    write(site, place, Action::Delete { context }, wanted).await
 }
 
 /// Puts or deletes a key.

@@ -202,7 +202,7 @@ async fn delete(site: &Site, request: &Parts, place: &NamespacedKey) -> HttpResu
     let context = seen(request, place)?;
     Ok(written(&match condition {
         Some(condition) => condition.write(site, place, None, wanted).await?,
-        None => operation::write(site, place, Action::Delete { context }, wanted).await?,
+        None => operation::delete(site, place, context, wanted).await?,
     }))
 }
 
