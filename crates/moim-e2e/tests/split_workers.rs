@@ -1,6 +1,6 @@
-//! The workers of job queues live through a split, and finish every job.
+//! The workers of job queues live through a split, and finish every job. Logins work on both sides with the preset `sessions`.
 //! Moim and the libraries have their default settings, except that the connection of RQ retries.
-//! RQ and Celery wait for a job when the split begins, because they exit if a transaction gets `TIMEOUT`.
+//! RQ and Celery wait for a job when the split begins, because a transaction that is under way then gets `TIMEOUT`, and they exit.
 //!
 //! Four servers split into halves, so each key lacks a majority on one side. Each side has a worker. The jobs write
 //! their numbers to files, so the check does not depend on the store.
@@ -159,4 +159,25 @@ fn bullmq_workers_finish_every_job_after_a_split() -> Result<()> {
         command
     };
     workers_live_through_a_split(&node, &node, JOBS)
+}
+
+/// Django checks that a new key is unused, so each side needs a copy of every key.
+#[test]
+#[ignore = "release"]
+fn django_and_flask_log_in_on_both_sides_of_a_split() -> Result<()> {
+    let python = python(&["django", "flask-session", "redis"])?;
+    for (servers, copies) in [(4, 3), (5, 4)] {
+        let cluster = Cluster::in_namespaces(servers, servers)?;
+        cluster.configure_all(|it| it.flag("--namespace", format!("0:preset=sessions,n={copies}")));
+        cluster.start_founders()?;
+        let others: Vec<_> = (3..=servers).collect();
+        cluster.network().cut(&SIDES[0], &others)?;
+        cluster.await_connected(&SIDES[0], 2)?;
+        cluster.await_connected(&others, others.len() as u64)?;
+        for server in WORKERS {
+            let mut logins = python(&cluster, &["split_logins", &url(&cluster, server)]);
+            run(&mut logins, TIMEOUT)?.successful()?;
+        }
+    }
+    Ok(())
 }
