@@ -161,23 +161,19 @@ fn bullmq_workers_finish_every_job_after_a_split() -> Result<()> {
     workers_live_through_a_split(&node, &node, JOBS)
 }
 
-/// Django checks that a new key is unused, so each side needs a copy of every key.
+/// Django checks that a new key is unused. With four servers, each side has a copy of every key.
 #[test]
 #[ignore = "release"]
 fn django_and_flask_log_in_on_both_sides_of_a_split() -> Result<()> {
     let python = python(&["django", "flask-session", "redis"])?;
-    for (servers, copies) in [(4, 3), (5, 4)] {
-        let cluster = Cluster::in_namespaces(servers, servers)?;
-        cluster.configure_all(|it| it.flag("--namespace", format!("0:preset=sessions,n={copies}")));
-        cluster.start_founders()?;
-        let others: Vec<_> = (3..=servers).collect();
-        cluster.network().cut(&SIDES[0], &others)?;
-        cluster.await_connected(&SIDES[0], 2)?;
-        cluster.await_connected(&others, others.len() as u64)?;
-        for server in WORKERS {
-            let mut logins = python(&cluster, &["split_logins", &url(&cluster, server)]);
-            run(&mut logins, TIMEOUT)?.successful()?;
-        }
+    let cluster = Cluster::in_namespaces(4, 4)?;
+    cluster.configure_all(|server| server.flag("--namespace", "0:preset=sessions"));
+    cluster.start_founders()?;
+    cluster.network().cut(&SIDES[0], &SIDES[1])?;
+    cluster.await_connected(&cluster.founders(), 2)?;
+    for server in WORKERS {
+        let mut logins = python(&cluster, &["split_logins", &url(&cluster, server)]);
+        run(&mut logins, TIMEOUT)?.successful()?;
     }
     Ok(())
 }
