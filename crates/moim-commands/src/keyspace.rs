@@ -2,7 +2,7 @@
 //!
 //! Only the client's node can list a namespace, because that takes requests to the whole cluster. A program that needs
 //! a listing is undone and sent again with it. The listing is then corrected by the keys that the program has seen or
-//! written.
+//! written. The client's node holds the other clients meanwhile, so the listing is exact.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use moim_core::hidden::is_hidden;
 
 use crate::behaviour::Events;
-use crate::glob::{Glob, PATTERN_BYTES_MAX};
+use crate::glob::{Glob, PATTERN_BYTES_MAX, literal_prefix};
 use crate::program::{Answers, Need};
 use crate::scan_order::{Extent, FULL_PAGE_KEYS, PAGE_KEYS_DEFAULT, ScanOrder};
 use crate::table::{Command, Function};
@@ -101,20 +101,51 @@ fn matching(keys: &mut Keys, pattern: &[u8]) -> Result<Vec<Bytes>, Reply> {
 
 fn all_matches(keys: &mut Keys, query: &KeyQuery) -> Result<Vec<Bytes>, Reply> {
     let listings = listings(keys)?;
-    let Some((_, listed)) = listings.patterns.iter().find(|(known, _)| known == query) else {
-        return Err(keys.refuse(Refusal::Needs(Need::Listing(query.clone()))));
+    if let Some((_, listed)) = listings.patterns.iter().find(|(known, _)| known == query) {
+        return corrected(keys, query, listed);
+    }
+    match within_prefix(keys, query, &listings)? {
+        Some(found) => Ok(found),
+        None => Err(keys.refuse(Refusal::Needs(Need::Listing(query.clone())))),
+    }
+}
+
+/// Finds the matches in a listing of all keys with their prefix, if the program has one.
+fn within_prefix(
+    keys: &mut Keys,
+    query: &KeyQuery,
+    listings: &Listings,
+) -> Result<Option<Vec<Bytes>>, Reply> {
+    let prefix = literal_prefix(&query.pattern);
+    let covers = |known: &KeyQuery| {
+        let start = known.pattern.strip_suffix(b"*");
+        known.only == query.only && start.is_some_and(|it| prefix.starts_with(it))
     };
-    corrected(keys, query, listed)
+    let Some((_, listed)) = listings.patterns.iter().find(|it| covers(&it.0)) else {
+        return Ok(None);
+    };
+    let mut glob = Glob::new(&query.pattern);
+    let mut found: Vec<_> = listed.iter().filter(|key| key.starts_with(prefix)).collect();
+    keys.spend(
+        (5 * listed.len() + found.iter().map(|key| glob.steps(key.len())).sum::<usize>()) as u64,
+    )?;
+    found.retain(|key| glob.matches(key));
+    corrected(keys, query, &found.into_iter().cloned().collect::<Vec<_>>()).map(Some)
 }
 
 /// Corrects a listing by the keys that the program has seen or written.
 fn corrected(keys: &mut Keys, query: &KeyQuery, listed: &[Bytes]) -> Result<Vec<Bytes>, Reply> {
     let (mut glob, only) = (Glob::new(&query.pattern), query.only);
-    let steps: usize = keys.known().map(|(key, _)| 100 + glob.steps(key.len())).sum();
+    let prefix = literal_prefix(&query.pattern);
+    let steps_of =
+        |key: &Bytes| if key.starts_with(prefix) { 100 + glob.steps(key.len()) } else { 10 };
+    let steps: usize = keys.known().map(|(key, _)| steps_of(key)).sum();
     keys.spend((steps + 100 * listed.len()) as u64)?;
     let mut exists: BTreeMap<&Bytes, bool> = listed.iter().map(|key| (key, true)).collect();
     let is_wanted = |kind: Option<KeyType>| kind.is_some() && (only.is_none() || kind == only);
-    let known = keys.known().filter(|(key, _)| !is_hidden(key) && glob.matches(key));
+    let known = keys
+        .known()
+        .filter(|(key, _)| key.starts_with(prefix) && !is_hidden(key) && glob.matches(key));
     exists.extend(known.map(|(key, kind)| (key, is_wanted(kind))));
     let found = exists.into_iter().filter(|(_, exists)| *exists);
     Ok(found.map(|(key, _)| key.clone()).collect())
@@ -169,7 +200,8 @@ fn scan_page(
     cursor: i128,
     count: usize,
 ) -> Result<(u64, Vec<Bytes>), Reply> {
-    let scans = listings(keys)?.scans.unwrap_or_default();
+    let listings = listings(keys)?;
+    let scans = listings.scans.as_deref().unwrap_or_default();
     let cursor = u64::try_from(cursor).unwrap_or(0);
     let ask = |keys: &mut Keys, query| {
         let count = (count.max(FULL_PAGE_KEYS) as u64).saturating_add(1);
@@ -178,12 +210,16 @@ fn scan_page(
     let begun = keys.scans().extract_if(.., |it| it.query == query).next();
     let order = match begun {
         Some(order) if cursor != 0 => order,
-        _ => {
-            let Some(listing) = scans.iter().find(|it| it.query == query) else {
-                return Err(ask(keys, query));
-            };
+        _ if let Some(listing) = scans.iter().find(|it| it.query == query) => {
             let found = corrected(keys, &query, &listing.keys)?;
             ScanOrder::new(query, listing.extent, found)
+        }
+        _ => {
+            let Some((other, found)) = scans.first().zip(within_prefix(keys, &query, &listings)?)
+            else {
+                return Err(ask(keys, query));
+            };
+            ScanOrder::new(query, Extent { from: 0, next: 0, ..other.extent }, found)
         }
     };
     let Some((next, mut page)) = order.page(cursor, count) else {

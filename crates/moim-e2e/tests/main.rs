@@ -57,6 +57,7 @@ mod memcached;
 mod memory;
 mod merges;
 mod message_order;
+mod moments;
 mod network_faults;
 mod notifications;
 mod old_disk;

@@ -4,6 +4,7 @@
 use moim_core::{NamespaceId, NodeId};
 
 use crate::ids::OpId;
+use crate::moment;
 use crate::objects::Question;
 
 /// How long a pin lasts unless it is renewed, in milliseconds.
@@ -38,6 +39,10 @@ pub enum CutMessage {
     Keep(u32),
     /// Answer from the pin, with an `ObjectsReply`.
     Ask(OpId, Question),
+    /// A question about the moment of a listing. The id of the message is that of the router's request.
+    Moment(moment::Ends, moment::Question),
+    /// The answer to it, with the same id.
+    MomentAnswer(moment::Ends, moment::Answer),
 }
 
 /// The steps of taking a cut, in their order.

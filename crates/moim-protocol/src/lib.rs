@@ -26,6 +26,7 @@
 //! | `pushes` | the places where a pipeline gives blocked clients a turn |
 //! | `program` | read-modify-write commands on one key or several |
 //! | `cut` | the messages that take a view of the cluster at one moment |
+//! | `moment` | the questions with which a listing sees one moment |
 //! | `objects` | the reads of a backup |
 //! | `listing` | the request for a page of keys, and the page |
 //! | `found` | the result of a read |
@@ -73,6 +74,7 @@ pub mod limits;
 pub mod listing;
 pub mod membership;
 pub mod message;
+pub mod moment;
 pub mod mutations;
 pub mod namespace;
 pub mod objects;

@@ -52,6 +52,8 @@ pub enum Outcome {
     Objects(Box<Objects>),
     /// Each member's load report, or the reason why it is missing.
     Heat(Vec<(NodeId, HeatAnswer)>),
+    /// A member's answer about the moment of a listing.
+    Moment(Box<crate::moment::Answer>),
     /// The writes that a watcher has asked for.
     Changes(Changes),
     /// The result of an [`Input::ConfirmRecord`](crate::Input::ConfirmRecord).

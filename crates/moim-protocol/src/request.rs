@@ -94,6 +94,8 @@ pub enum Action {
     /// Asks every member for its load and its hottest keys. The request's key is ignored. Returns
     /// [`Outcome::Heat`](crate::outcome::Outcome::Heat).
     Heat,
+    /// Asks one member about the moment of a listing. Returns [`Outcome::Moment`](crate::outcome::Outcome::Moment).
+    Moment(Box<(moim_core::NodeId, crate::moment::Question)>),
     /// Performs an operation that only consistent namespaces have.
     Consistent(Box<Operation>),
 }
@@ -105,7 +107,12 @@ impl Action {
     pub fn is_of_key(&self) -> bool {
         !matches!(
             self,
-            Self::Inspect | Self::Keys(_) | Self::Count { .. } | Self::Objects { .. } | Self::Heat
+            Self::Inspect
+                | Self::Keys(_)
+                | Self::Count { .. }
+                | Self::Objects { .. }
+                | Self::Heat
+                | Self::Moment(_)
         )
     }
 

@@ -410,6 +410,12 @@ rules! {
     SettledPins "guard-settled-pins",
     /// A member that has pinned its disk acknowledges no later write until all members have done so.
     FrozenPins "guard-frozen-pins",
+    /// A member that holds a namespace for a listing defers the messages of the members that do not.
+    AbsentMembersWait "guard-absent-members-wait",
+    /// A listing reads the keys again that have appeared or vanished while it ran.
+    ListedChanges "guard-listed-changes",
+    /// A program that has listed keys runs while all members hold their other requests.
+    HeldListings "guard-held-listings",
     /// A read of a cut fails if any member of that cut fails.
     AllPins "guard-all-pins",
     /// A superseded write gets more time while it waits for a reachable owner.

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_commands::program::{
-    Answers, Code, DatabaseQuestion, Need, ProgramResult, ScriptCall, StepLimit, Unfinished,
-    is_cross_slot, reply_too_large,
+    Access, Answers, Code, DatabaseQuestion, Need, ProgramResult, ScriptCall, StepLimit,
+    Unfinished, is_cross_slot, reply_too_large,
 };
 use moim_commands::{
-    EncodedReply, Extent, KeyOrder, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal,
-    Reply, Rules, ScanListing,
+    EncodedReply, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules,
 };
 use moim_core::NamespaceId;
 use moim_protocol::api::Action;
@@ -24,6 +23,8 @@ use moim_protocol::{Outcome, Request};
 use crate::answer::Shape;
 use crate::divided::across;
 use crate::keyspace::Walk;
+use crate::keyspace::lister::Lister;
+use crate::sync::oneshot;
 use crate::{
     Connection, Job, LocalFuture, LocalNode, Role, Router, consistent, oversized, reply_room,
     script,
@@ -32,8 +33,9 @@ use crate::{
 /// The most times that a program is sent again with more data.
 const ROUNDS_MAX: usize = 100;
 
-/// The most bytes of the keys that are listed for one program.
-const LISTED_BYTES_MAX: usize = 24 << 20;
+/// The reply to a program that has run while some server no longer held its other clients.
+const HOLD_LAPSED: &str = "TIMEOUT this server paused while it ran a script or transaction that lists keys, so that may have taken \
+    effect with an outdated listing; read its keys before you retry";
 
 /// After programs have run on this node's connections for so many nanoseconds, the node's loop gets a turn.
 const LOCAL_WORK_NS_MAX: u64 = 5_000_000;
@@ -133,12 +135,10 @@ impl Plan {
         self
     }
 
-    /// Supplies the keys of the whole namespace, and names them so that the step reads them at once.
+    /// Names the keys that the namespace has just had, so that the step reads them at once.
     pub(crate) fn with_all_keys(mut self, all: Vec<Bytes>) -> Self {
         let named: BTreeSet<Bytes> = self.program.keys.iter().cloned().collect();
-        self.program.keys.extend(all.iter().filter(|key| !named.contains(*key)).cloned());
-        let query = KeyQuery { pattern: "*".into(), only: None };
-        self.program.code.listings.get_or_insert_default().patterns.push((query, all.into()));
+        self.program.keys.extend(all.into_iter().filter(|key| !named.contains(key)));
         self
     }
 
@@ -231,7 +231,7 @@ impl Plan {
         self.program.code.reply_bytes_max = connection.router.settings.output_bytes_max;
         for _ in 0..ROUNDS_MAX {
             let outcome = across::run(connection, &self.template, &self.program, writes).await;
-            match self.supply(connection, &outcome).await {
+            match self.supply(connection, &outcome, &mut Lister::default()).await {
                 Ok(true) => {}
                 Ok(false) => return self.reply(outcome, connection).await,
                 Err(error) => return error,
@@ -254,26 +254,54 @@ impl Plan {
     async fn run_rounds(&mut self, connection: &Connection, mut outcome: Outcome) -> Reply {
         // A program without keys has not reached the node yet.
         self.program.is_counted = !self.program.keys.is_empty();
+        let mut lister = Lister::default();
         for _ in 0..ROUNDS_MAX {
-            match self.supply(connection, &outcome).await {
-                Ok(true) => outcome = self.attempt(connection).await,
+            let _turn = match self.supply(connection, &outcome, &mut lister).await {
+                Ok(true) => None,
                 Ok(false) if self.lacks_reply_room(connection, &outcome) => {
+                    lister.release().await;
                     match reply_room::wait(connection, self.program.code.reply_bytes_max).await {
-                        Ok((bytes_max, _turn)) => {
+                        Ok((bytes_max, turn)) => {
                             self.program.code.reply_bytes_max = bytes_max;
-                            outcome = self.attempt(connection).await;
+                            Some(turn)
                         }
                         Err(error) => return error,
                     }
                 }
                 Ok(false) if self.clears_keys(&outcome) => {
+                    drop(lister);
                     return self.run_across(connection, across::Writes::Deletions).await;
                 }
+                Ok(false) if !lister.release().await => return Reply::error(HOLD_LAPSED),
                 Ok(false) => return self.reply(outcome, connection).await,
                 Err(error) => return error,
+            };
+            if !lister.has_moment() {
+                outcome = self.attempt(connection).await;
+                continue;
             }
+            (outcome, lister) = match self.attempt_in_hold(connection, lister).await {
+                Ok(attempted) => attempted,
+                Err(error) => return error,
+            };
         }
         too_many_rounds()
+    }
+
+    /// The attempt is a task of its own, so that the hold lasts until its end even if the client leaves.
+    fn attempt_in_hold<'a>(
+        &'a mut self,
+        connection: &'a Connection,
+        mut lister: Lister,
+    ) -> LocalFuture<'a, Result<(Outcome, Lister), Reply>> {
+        Box::pin(async move {
+            let will_write = self.program.access() != Access::Read;
+            lister.hold(self.program.code.listings.get_or_insert_default(), will_write).await?;
+            let (plan, owner, (send, receive)) = (self.clone(), connection.clone(), oneshot());
+            let attempt = async move { send((plan.attempt(&owner).await, lister)) };
+            connection.router.node.spawn_for_client(Box::pin(attempt));
+            Ok(receive.await)
+        })
     }
 
     fn lacks_reply_room(&self, connection: &Connection, outcome: &Outcome) -> bool {
@@ -322,9 +350,14 @@ impl Plan {
     }
 
     /// Adds the data that an outcome requests. Returns false if it requests none.
-    async fn supply(&mut self, connection: &Connection, outcome: &Outcome) -> Result<bool, Reply> {
+    async fn supply(
+        &mut self,
+        connection: &Connection,
+        outcome: &Outcome,
+        lister: &mut Lister,
+    ) -> Result<bool, Reply> {
         let Outcome::Ran(ProgramResult::Needs(need)) = outcome else { return Ok(false) };
-        self.supply_need(connection, need).await?;
+        self.supply_need(connection, need, lister).await?;
         Ok(true)
     }
 
@@ -333,10 +366,13 @@ impl Plan {
         &'a mut self,
         connection: &'a Connection,
         need: &'a Need,
+        lister: &'a mut Lister,
     ) -> LocalFuture<'a, Result<(), Reply>> {
         Box::pin(async move {
-            let walk =
-                || Walk::of(connection, self.template.clone()).map(Walk::without_unused_groups);
+            // Other needs may take long, or send requests that would wait for the hold.
+            if !matches!(need, Need::Key(_) | Need::ScriptText) {
+                lister.release().await;
+            }
             match need.clone() {
                 Need::Key(_) if !self.deferred.is_empty() => {
                     self.program.keys = std::mem::take(&mut self.deferred);
@@ -356,7 +392,10 @@ impl Plan {
                                 .replies
                                 .push((words.clone(), EncodedReply::of(&reply, Protocol::Resp3)));
                         }
-                        DatabaseQuestion::SwitchTo(name) => self.switch_to(connection, name)?,
+                        DatabaseQuestion::SwitchTo(name) => {
+                            *lister = Lister::default();
+                            self.switch_to(connection, name)?;
+                        }
                     }
                 }
                 // The transaction's commands in other databases would not keep their order with the flush.
@@ -379,54 +418,15 @@ impl Plan {
                 {
                     return Err(consistent::not_atomic("a listing or count of keys"));
                 }
-                Need::Count => {
-                    let count = walk()?.size().await?;
-                    self.program.code.listings.get_or_insert_default().count = Some(count);
-                }
-                Need::Listing(query) => {
-                    let keys = walk()?.list(&query, self.listing_bytes_left()).await?;
-                    let listings = self.program.code.listings.get_or_insert_default();
-                    listings.patterns.push((query, keys.into()));
-                }
-                Need::Scan { query, cursor, count } => {
-                    self.supply_scan(&walk()?, query, cursor, count).await?;
+                need @ (Need::Count | Need::Listing(_) | Need::Scan { .. }) => {
+                    let walk = Walk::of(connection, self.template.clone())?.without_unused_groups();
+                    lister
+                        .supply(&walk, need, self.program.code.listings.get_or_insert_default())
+                        .await?;
                 }
             }
             Ok(())
         })
-    }
-
-    fn listing_bytes_left(&self) -> usize {
-        let lists = self.program.code.listings.iter().flat_map(Listings::key_lists);
-        LISTED_BYTES_MAX.saturating_sub(lists.flatten().map(Bytes::len).sum())
-    }
-
-    /// Lists keys for a script's `SCAN`. If the script has some already, it gets twice as many in addition. So a script
-    /// that scans all keys runs only a few times.
-    async fn supply_scan(
-        &mut self,
-        walk: &Walk,
-        query: KeyQuery,
-        cursor: u64,
-        count: u64,
-    ) -> Result<(), Reply> {
-        let (node, bytes_max) = (&walk.router.node, self.listing_bytes_left());
-        let partitions = node.record(|record| Some(record?.ring.partitions()));
-        let partitions = partitions.ok_or_else(|| crate::failure::not_ready(node))?;
-        let order = KeyOrder { partitions, only_slot: node.only_slot(self.template.namespace) };
-        let scans =
-            self.program.code.listings.get_or_insert_default().scans.get_or_insert_default();
-        let earlier = scans.extract_if(.., |it| it.query == query).next();
-        let (from, start, mut keys) = match earlier {
-            None => (cursor, cursor, Vec::new()),
-            Some(it) if cursor < it.extent.from => (0, 0, Vec::new()),
-            Some(it) => (it.extent.from, it.extent.next, it.keys.to_vec()),
-        };
-        let count = usize::try_from(count).unwrap_or(usize::MAX).max(2 * keys.len());
-        let (next, listed) = walk.list_from(&query, (start, count), bytes_max).await?;
-        keys.extend(listed);
-        scans.push(ScanListing { query, extent: Extent { order, from, next }, keys: keys.into() });
-        Ok(())
     }
 
     /// Starts a script again in the database that it has selected. The script has checked the user's rights.

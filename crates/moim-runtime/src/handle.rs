@@ -191,7 +191,8 @@ impl NodeHandle {
     /// Hands a request to the next turn. `reply` runs on the same thread after the turn in which the request ended,
     /// outside of any borrow: it may submit again.
     pub fn submit(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
-        let is_listing = matches!(request.action, Action::Keys(_) | Action::Count { .. });
+        let is_listing =
+            matches!(request.action, Action::Keys(_) | Action::Count { .. } | Action::Moment(_));
         self.shared.client_requests.update(|count| count + u64::from(!is_listing));
         let id = self.shared.waiting.borrow_mut().insert_request(&request, reply);
         self.shared.inbox.push(Input::Request(id, request));
@@ -251,9 +252,7 @@ impl NodeHandle {
 
     /// Like [`Self::submit`], but the request causes no keyspace notifications.
     pub fn submit_silently(&self, request: Request, reply: Box<dyn FnOnce(Outcome)>) {
-        if self.view(|node| node.notifier(request.namespace).is_none()) {
-            return self.submit(request, reply);
-        }
+        self.shared.client_requests.update(|count| count + 1);
         let id = self.shared.waiting.borrow_mut().insert(reply, Instant::now());
         self.shared.inbox.push(Input::SilentRequest(id, Box::new(request)));
     }

@@ -282,7 +282,9 @@ impl Stage {
             None if of_outage.chance(OUTAGE_RUNS) => {
                 self.world.play_rare_routes().and_then(|()| self.world.play_outage(of_outage))
             }
-            None => self.world.play_rare_routes(),
+            None => self.world.play_rare_routes().and_then(|()| {
+                self.world.play_listing_races(Random::new(settings.seed).fork("listings"))
+            }),
         };
         self.note_end(played);
     }

@@ -111,7 +111,8 @@ fn commands(name: &str, task: Task, form: Form) -> Vec<String> {
 
 /// Runs scripts that are lists of commands, with semicolons between commands and spaces between words. The reply is an array
 /// of the commands' replies.
-/// The word `$` stands for the string that the previous command has returned.
+/// The word `$` stands for the string that the previous command has returned. `stop N` ends the script if the previous
+/// command has returned at least that number, or that many elements.
 #[derive(Debug)]
 pub(crate) struct CommandLists;
 
@@ -121,17 +122,27 @@ const SCRIPT_NS: u64 = 2_000_000;
 impl ScriptEngine for CommandLists {
     fn run(&mut self, call: &ScriptCall<'_>, keys: &mut Keys, _seed: u64) -> Reply {
         keys.note_script_time(SCRIPT_NS);
-        let mut last = Bytes::new();
-        let run = |line: &[u8]| {
+        let (mut last, mut replies) = (Bytes::new(), Vec::new());
+        for line in call.script.split(|&byte| byte == b';') {
+            if let Some(limit) = line.strip_prefix(b"stop ") {
+                let size = match replies.last() {
+                    Some(Reply::Array(items)) => i64::try_from(items.len()).ok(),
+                    other => other.and_then(Reply::integer),
+                };
+                if size < moim_commands::number::integer(limit) {
+                    continue;
+                }
+                break;
+            }
             let words =
                 line.split(|&byte| byte == b' ').map(|it| if it == b"$" { &last[..] } else { it });
             let words = OwnedArguments::gather(words);
             let command = table::find(words.borrow()).expect("clients send known commands");
             let reply = command.call(keys, words.borrow());
             last = if let Reply::Bulk(text) = &reply { text.clone() } else { "nothing".into() };
-            reply
-        };
-        Reply::Array(call.script.split(|&byte| byte == b';').map(run).collect())
+            replies.push(reply);
+        }
+        Reply::Array(replies)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::api::{Input, ListedPage, ReadId, ReplicaError};
+use moim_protocol::api::{Action, Input, ListedPage, ReadId, ReplicaError, Request};
 use moim_protocol::exchange::{ExchangeQuestion, Terms};
 use moim_protocol::message::{
     MembershipMessage, Message, OpId, OverviewMessage, ReadPart, WriteResult,
@@ -23,8 +23,17 @@ const LOCAL_STEPS_MAX: u64 = 1 << 20;
 impl Node {
     pub(super) fn on_input(&mut self, input: Input) {
         let Some(input) = self.unless_held_for_cut(input) else { return };
+        let Some(input) = self.unless_held_for_moment(input) else { return };
+        self.dispatch(input);
+    }
+
+    /// Handles an input that no hold keeps back.
+    pub(super) fn dispatch(&mut self, input: Input) {
         let state = &mut self.state;
         match input {
+            Input::Request(id, Request { action: Action::Moment(asked), .. }) => {
+                self.moments.ask(id, *asked, state);
+            }
             Input::TransferRequest(id, request) if super::cut::is_about_cut(&request) => {
                 self.on_cut_request(id, &request);
             }
@@ -51,7 +60,7 @@ impl Node {
             {
                 self.coordinator.delivery_mut().on_request_after(id, *request, token, state);
             }
-            Input::RequestAfter(id, request, _) => self.on_input(Input::Request(id, *request)),
+            Input::RequestAfter(id, request, _) => self.dispatch(Input::Request(id, *request)),
             Input::Abandon(requests) => self.coordinator.delivery_mut().abandon(&requests, state),
             Input::Channels(request) => self.channels.on_request(*request, state),
             Input::Tracking(request) => self.invalidation.on_request(*request, state),

@@ -92,7 +92,9 @@ impl Node {
             || record.members.len() == 1
             || self.state.placement.has_one_server();
         let is_open = || {
-            !record.backups.restores.contains_key(&read.namespace) && self.state.admission().is_ok()
+            !record.backups.restores.contains_key(&read.namespace)
+                && self.state.admission().is_ok()
+                && !self.moments.holds(policy.origin())
         };
         (may_be_local && !policy.is_consistent() && is_open()).then_some(r)
     }

@@ -127,6 +127,7 @@ impl Node {
         self.may_have_other_links = true;
         self.peer_settings.forget(node);
         self.consensus.on_peer_down(node);
+        self.moments.on_peer_down(node);
         self.stability.forget_completeness_of(node, &mut self.state);
         self.give_up_on(node);
     }

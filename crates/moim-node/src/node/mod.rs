@@ -26,6 +26,7 @@
 //! | `records` | reacting to a new cluster record |
 //! | `regrouping` | holding requests while the voters of a namespace change |
 //! | `cut` | taking a view of the cluster at one moment |
+//! | `moments` | recording changes and holding requests, so that a listing sees one moment |
 //! | `record_spread` | sending and fetching the record |
 //! | `recovery` | forced recovery, and excluding the lost members |
 //! | `changes` | checking a ring change before it starts, cancelling it, and explaining why it waits |
@@ -50,6 +51,7 @@ mod leases;
 mod limits;
 mod local_reads;
 mod meeting;
+mod moments;
 mod old_disk;
 mod record_spread;
 mod records;
@@ -112,6 +114,7 @@ pub struct Node {
     lag: Lag,
     regrouping: Option<Box<regrouping::Regrouping>>,
     cuts: cut::Cuts,
+    moments: moments::Moments,
     metering: Metering,
     eviction: Eviction,
     ring_change: RingChange,
@@ -167,6 +170,7 @@ impl Node {
             lag: Lag::default(),
             regrouping: None,
             cuts: cut::Cuts::default(),
+            moments: moments::Moments::default(),
             metering: Metering::default(),
             eviction: Eviction::default(),
             ring_change: RingChange::new(votes),
@@ -262,6 +266,7 @@ impl Node {
             || self.coordinator.advance_wide(scripts, &mut self.state)
             || self.send_read_batches()
             || self.advance_cuts()
+            || self.advance_moments()
         {
             self.run_local();
         }
@@ -285,6 +290,7 @@ impl Node {
         if !self.state.store.is_delayed(now.mono_ms) {
             self.state.end_batch();
         }
+        self.follow_switches();
         self.drop_ended_timers();
         if effects.is_empty() {
             std::mem::swap(effects, &mut self.state.effects);
@@ -465,6 +471,7 @@ impl Node {
         self.state.halted = Some(reason.clone());
         self.reject_held_requests();
         self.end_cuts();
+        self.advance_moments();
         self.coordinator.end_all(&mut self.state);
         self.fence.end_all(&mut self.state);
         self.replica.end_all(&mut self.state);

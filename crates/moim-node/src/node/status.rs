@@ -255,5 +255,6 @@ impl Node {
             + self.anti_entropy.load()
             + held
             + self.cuts.requests()
+            + self.moments.requests()
     }
 }

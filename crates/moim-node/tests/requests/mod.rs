@@ -123,6 +123,7 @@ impl World {
             }
             Outcome::Objects(objects) => self.show_objects(*objects),
             Outcome::Confirmed => "confirmed".to_owned(),
+            Outcome::Moment(answer) => format!("{answer:?}"),
             Outcome::Heat(members) => heat(members),
             Outcome::Failed(Failure::Unavailable { level, needed, got, missing, .. }) => {
                 let missing: Vec<_> =

@@ -1,7 +1,13 @@
-//! The encoding of the messages that take and read a cut.
+//! The encoding of the messages that take and read a cut, and of those about the moment of a listing.
 
-use super::layout::enums;
+use super::layout::{enums, structs};
 use crate::cut::{CutMessage, Stage};
+use crate::moment::{Answer, Ends, Question, Step};
+
+structs! {
+    Ends { router, member };
+    Question { id, origin, step };
+}
 
 enums! {
     CutMessage {
@@ -13,6 +19,26 @@ enums! {
         5 => Abstains,
         6 => Keep(lasts_ms),
         7 => Ask(op, question),
+        8 => Moment(ends, question),
+        9 => MomentAnswer(ends, answer),
+    }
+    Step {
+        0 => Begin(namespace, prefix),
+        1 => Turn { is_exclusive },
+        2 => Hold { is_exclusive, absent },
+        3 => Changes { since, is_held },
+        4 => Release,
+        5 => Keep,
+        6 => End,
+        7 => Switch,
+    }
+    Answer {
+        0 => Done,
+        1 => Changes { keys, until, is_settled },
+        2 => Busy,
+        3 => Lost,
+        4 => Silent,
+        5 => Down,
     }
     Stage {
         0 => Hold,

@@ -260,4 +260,26 @@ fn cuts() -> Vec<CutMessage> {
         CutMessage::Keep(30),
         CutMessage::Ask(OpId(9), Question { namespace, first, last: first, part, budget_ms: 4 }),
     ]
+    .into_iter()
+    .chain(moments())
+    .collect()
+}
+
+fn moments() -> impl Iterator<Item = CutMessage> {
+    use crate::moment::{Answer, Ends, Question, Step};
+    let ends = Ends { router: NodeId(1), member: NodeId(2) };
+    let steps = [
+        Step::Begin(NamespaceId(2), "seat:".into()),
+        Step::Turn { is_exclusive: true },
+        Step::Hold { is_exclusive: false, absent: vec![NodeId(3)] },
+        Step::Changes { since: 5, is_held: true },
+        Step::Release,
+        Step::Keep,
+        Step::End,
+        Step::Switch,
+    ];
+    let changes = Answer::Changes { keys: vec!["seat:1".into()], until: 6, is_settled: true };
+    let answers = [Answer::Done, changes, Answer::Busy, Answer::Lost, Answer::Silent, Answer::Down];
+    let ask = |step| CutMessage::Moment(ends, Question { id: 7, origin: NamespaceId(1), step });
+    steps.map(ask).into_iter().chain(answers.map(|it| CutMessage::MomentAnswer(ends, it)))
 }

@@ -52,6 +52,7 @@ pub(super) fn put(out: &mut Vec<u8>, outcome: &Outcome) {
         | Outcome::Objects(_)
         | Outcome::Changes(_)
         | Outcome::Confirmed
+        | Outcome::Moment(_)
         | Outcome::Heat(_) => {
             unreachable!("forwarded requests do not have this outcome")
         }

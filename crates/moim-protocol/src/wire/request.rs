@@ -67,6 +67,7 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
         | Action::Count { .. }
         | Action::Objects { .. }
         | Action::Consistent(_)
+        | Action::Moment(_)
         | Action::Heat => {
             unreachable!("reads are coordinated where they arrive")
         }

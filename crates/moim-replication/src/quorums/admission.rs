@@ -267,6 +267,7 @@ fn check_levels(action: &Action, r: Level, w: Level, copies: u8) -> Result<(), F
         | Action::Count { .. }
         | Action::Objects { .. }
         | Action::Consistent(_)
+        | Action::Moment(_)
         | Action::Heat => [None, None],
     };
     for (intent, level) in asked.into_iter().flatten() {
@@ -333,6 +334,7 @@ fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {
         | Action::Keys(_)
         | Action::Count { .. }
         | Action::Objects { .. }
+        | Action::Moment(_)
         | Action::Heat => 0,
     };
     check_pair(limit_bytes, &request.key, value_bytes)

@@ -1,5 +1,5 @@
-//! `FLUSHDB` and `FLUSHALL`. A large database gets a new generation if it can (`replacement`). Otherwise they delete the keys
-//! that they find while they walk through the partitions, so a key that is written meanwhile may stay.
+//! `FLUSHDB` and `FLUSHALL`. A large database gets a new generation if it can (`replacement`). Otherwise its keys are deleted
+//! while the servers hold its other clients. If they are too many for that, a walk through the partitions deletes most of them first.
 //!
 //! A walk over many keys takes minutes. Once it has made progress, a failed request does not end it: it waits, and
 //! resumes at the page that has failed.
@@ -33,6 +33,11 @@ const BATCH_KEYS: usize = 1_000;
 /// are still stored, which limits the rate of new ones.
 const FEW_KEYS: u64 = 256;
 
+/// The most keys that a flush expects to delete during a hold.
+const HELD_KEYS_MAX: u64 = 10_000;
+
+const HOLD_LAPSED: &str = "TIMEOUT this server paused during the flush, so a key that another client renamed may remain; repeat the command";
+
 /// `FLUSHDB [ASYNC|SYNC]`.
 pub(super) fn flushdb(call: &Call<'_>) -> Decided {
     route(call, Some(call.connection.routing.origin_of(call.connection.namespace())))
@@ -45,7 +50,9 @@ pub(super) fn flushall(call: &Call<'_>) -> Decided {
 
 fn route(call: &Call<'_>, only: Option<NamespaceId>) -> Decided {
     check_flush(call.arguments)?;
-    let walk = Walk::new(&call.connection.routed())?;
+    // A cluster client sends the command to each node that it knows, and it may not know all.
+    let walk =
+        Walk::everywhere(&call.server().router, call.connection.routing.request(b"", Action::Get))?;
     let server = Rc::clone(call.server());
     Ok(Route::Task(Box::pin(async move {
         let mut chosen = choose(&server, |it| only.is_none_or(|only| only == it.origin()));
@@ -108,12 +115,40 @@ async fn flush(
     for ((_, id), counts) in left {
         let mut walk = walk.clone();
         walk.template.namespace = id;
-        if let Some(counts) = counts {
-            walk.partitions.retain(|partition| counts.contains_key(partition));
+        let walk = walk.without_unused_groups();
+        let keys = counts.as_ref().map_or_else(
+            || server.node.handle().view(|node| node.namespace_usage(id).keys),
+            |it| Population::of(it, server.node.now().wall_ms).keys,
+        );
+        if keys > HELD_KEYS_MAX || walk.origin_with_moments().is_none() {
+            let mut walk = walk.clone();
+            walk.partitions
+                .retain(|it| counts.as_ref().is_none_or(|counts| counts.contains_key(it)));
+            delete(server, &walk, Vec::new(), &mut has_deleted).await?;
         }
-        delete(server, &walk.without_unused_groups(), &mut has_deleted).await?;
+        delete_at_one_moment(server, walk, &mut has_deleted).await?;
     }
     Ok(())
+}
+
+/// Deletes all keys during a hold, so that none can escape under another name.
+async fn delete_at_one_moment(
+    server: &RedisServer,
+    mut walk: Walk,
+    has_deleted: &mut bool,
+) -> Result<(), Reply> {
+    match walk.hold_all_keys().await {
+        Ok(None) => Ok(()),
+        Ok(Some((mut moment, keys))) => {
+            walk.partitions.clear();
+            delete(server, &walk, keys, has_deleted).await?;
+            if moment.release().await { Ok(()) } else { Err(Reply::error(HOLD_LAPSED)) }
+        }
+        Err(error) if *has_deleted && failure::is_transient(&error) => {
+            Err(failure::done_in_part(&error))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Drops the caches of clients when a walk ends. A walk also ends early if its client has left.
@@ -145,7 +180,7 @@ pub(crate) async fn replace_keys(
     Some(prepared.commit().await.err().unwrap_or(reply))
 }
 
-/// Whether a namespace should get a new generation. A walk on the cluster port covers only some of its keys.
+/// Whether a namespace should get a new generation. The walk of a transaction on the cluster port covers only some of its keys.
 fn is_worth_replacing(
     server: &RedisServer,
     walk: &Walk,
@@ -169,16 +204,21 @@ fn is_worth_replacing(
 }
 
 pub(super) async fn delete_all(server: &RedisServer, walk: &Walk) -> Result<(), Reply> {
-    delete(server, walk, &mut false).await
+    delete(server, walk, Vec::new(), &mut false).await
 }
 
-/// Deletes all keys, and sets `has_deleted` once a key may be gone. After that, a consistent namespace no longer
+/// Deletes these keys and all that the walk finds, and sets `has_deleted` once a key may be gone. After that, a consistent namespace no longer
 /// reports the command as not done.
-async fn delete(server: &RedisServer, walk: &Walk, has_deleted: &mut bool) -> Result<(), Reply> {
+async fn delete(
+    server: &RedisServer,
+    walk: &Walk,
+    keys: Vec<Bytes>,
+    has_deleted: &mut bool,
+) -> Result<(), Reply> {
     let (mut pager, mut pauses_ms, mut has_listed) = (walk.pager(0), [].iter(), false);
     let id = walk.template.namespace;
     let is_dropped = || server.node.record(|record| record.is_some_and(|it| it.is_deleted(id)));
-    let mut batch = Batch::default();
+    let mut batch = Batch { keys, successes: 0 };
     let result = loop {
         let is_listed = pager.position().is_none();
         if is_listed && batch.keys.is_empty() {
@@ -217,7 +257,6 @@ async fn delete(server: &RedisServer, walk: &Walk, has_deleted: &mut bool) -> Re
 }
 
 /// The keys that a walk has listed and not yet deleted.
-#[derive(Default)]
 struct Batch {
     keys: Vec<Bytes>,
     /// How often an attempt has deleted some keys.

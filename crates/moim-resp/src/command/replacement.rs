@@ -1,7 +1,7 @@
 //! `SWAPDB`, and the changes of the cluster record with which it and a large flush replace all keys of a database.
 //!
 //! A server with an older record would use the wrong keys. So a replacement commits only after all members have stored its
-//! preparation, and returns only after they have stored its commit.
+//! preparation, and returns only after they have stored its commit. They hold the clients of its namespaces during the commit.
 //!
 //! A flush can do without one failed server, if that server cannot serve the old keys alone. The others then drop the old keys before the
 //! reply, so the failed server finds no quorum in them.
@@ -10,13 +10,17 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use moim_commands::{Arguments, number};
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::Input;
+use moim_protocol::api::Action;
 use moim_protocol::membership::{
     Change, ClusterRecord, Replace, Replacement, ReplacementChange, ReplacementStage,
 };
 use moim_protocol::namespace::Namespace;
+use moim_protocol::{Input, Request};
+use moim_router::keyspace::Walk;
+use moim_router::keyspace::moment::Moment;
 
 use super::super::connection::Connection;
 use super::super::encode::Reply;
@@ -141,6 +145,7 @@ impl<'a> Prepared<'a> {
 
     /// Exchanges the generations. Only after a `TIMEOUT` is the result unknown.
     pub(super) async fn commit(mut self) -> Result<(), Reply> {
+        let holds = self.hold().await?;
         let change = self.change(ReplacementStage::Commit(self.now_ms() + COMMITTED_MS));
         self.check(&change)?;
         self.may_have_committed = true;
@@ -153,6 +158,10 @@ impl<'a> Prepared<'a> {
             ));
         }
         let behind = self.await_members(self.patience()).await;
+        for hold in &holds {
+            hold.finish_switch().await;
+        }
+        drop(holds);
         if behind.is_empty() || self.exclude_failed_server().await {
             return Ok(());
         }
@@ -161,6 +170,39 @@ impl<'a> Prepared<'a> {
              status`, and do not retry",
             describe(&behind)
         )))
+    }
+
+    /// A server that has switched holds the clients of the namespaces until all have. So no client sees the old keys after another
+    /// has seen the new ones.
+    async fn hold(&self) -> Result<Vec<Moment>, Reply> {
+        let origins = match &self.purpose {
+            Replace::Flush(origins) => &origins[..],
+            Replace::Swap(origins) => origins,
+        };
+        let mut holds = Vec::new();
+        // The fixed order prevents a deadlock.
+        for &origin in origins.iter().collect::<BTreeSet<_>>() {
+            let Some(namespace) =
+                self.server.node.namespaces(|all| all.by_origin(origin).map(Namespace::id))
+            else {
+                continue;
+            };
+            let template = Request {
+                namespace,
+                key: Bytes::new(),
+                action: Action::Get,
+                r: None,
+                w: None,
+                timeout_ms: None,
+            };
+            if let Some(mut moment) =
+                Moment::begin(&Walk::everywhere(&self.server.router, template)?, b"").await?
+            {
+                moment.prepare_switch().await?;
+                holds.push(moment);
+            }
+        }
+        Ok(holds)
     }
 
     /// Drops the flushed generations early. Returns whether at most one server has missed that, and can reach no quorum in them.

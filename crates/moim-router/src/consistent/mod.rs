@@ -11,6 +11,7 @@ use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_protocol::api::Failure;
 use moim_protocol::consistent::Token;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::{Outcome, Request};
 
 use crate::divided::by_slot;
@@ -66,9 +67,11 @@ pub(crate) fn cross_namespace() -> Reply {
     )
 }
 
-/// Whether a program may list or count keys. A consistent namespace needs one slot for that.
+/// Whether a program may list or count keys. Until the listings have moments, a consistent namespace needs one slot for that.
 pub(crate) fn allows_listings(namespace: NamespaceId, node: &LocalNode) -> bool {
-    !node.is_consistent(namespace) || node.only_slot(namespace).is_some()
+    node.borrow_node().feature_level() >= FeatureLevel::SEVEN
+        || !node.is_consistent(namespace)
+        || node.only_slot(namespace).is_some()
 }
 
 /// The error for a script or transaction with a command that needs requests of its own.

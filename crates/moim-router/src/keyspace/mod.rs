@@ -1,12 +1,15 @@
-//! Commands about all keys, such as `SCAN` and `KEYS`. They read the keys in pages; see [`pager`].
+//! Commands about all keys, such as `SCAN` and `KEYS`. They read the keys in pages; see [`pager`]. All except `SCAN` and a lone
+//! `DBSIZE` see one [`moment`].
 //!
 //! A cursor consists of a partition and a hash, so the server keeps no state between two calls of `SCAN`, and any node
 //! or script can continue a scan. A key that exists during the whole scan is listed at least once, even if partitions move.
 //!
-//! On the cluster port these commands cover only the partitions that this node leads, so that a client can add up the
+//! On the cluster port listings and counts cover only the partitions that this node leads, so that a client can add up the
 //! results of all nodes.
 
 pub mod counts;
+pub(crate) mod lister;
+pub mod moment;
 pub mod pager;
 
 use std::rc::Rc;
@@ -20,6 +23,7 @@ use moim_protocol::api::Action;
 use moim_protocol::listing::KeysPage;
 use moim_protocol::{Outcome, Request};
 
+use self::moment::Moment;
 use self::pager::Pager;
 use crate::answer::mismatch;
 use crate::{Call, Connection, Decided, LocalFuture, LocalNode, Route, Router, failure};
@@ -38,9 +42,6 @@ const STEPS_AT_ONCE: usize = 1 << 18;
 
 /// The step count is checked after this many bytes of a key. With the longest pattern, they use about all steps before a yield.
 const PART_BYTES: usize = 4_096;
-
-/// The most bytes of the header of an array.
-const HEADER_BYTES_MAX: usize = 24;
 
 /// The partitions and the namespace that a command lists.
 #[derive(Clone)]
@@ -91,7 +92,7 @@ impl Walk {
     }
 
     /// Creates a walk over all partitions.
-    pub(crate) fn everywhere(router: &Rc<Router>, template: Request) -> Result<Self, Reply> {
+    pub fn everywhere(router: &Rc<Router>, template: Request) -> Result<Self, Reply> {
         let node = &router.node;
         let partitions =
             node.record(|record| record.map(|record| record.ring.partitions().all().collect()));
@@ -118,6 +119,36 @@ impl Walk {
         Ok(self.list_from(query, (0, usize::MAX), bytes_max).await?.1)
     }
 
+    async fn list_at_one_moment(
+        &self,
+        query: KeyQuery,
+        bytes_max: usize,
+    ) -> Result<Vec<Bytes>, Reply> {
+        let moment = Moment::begin(self, literal_prefix(&query.pattern)).await?;
+        let keys = self.list(&query, bytes_max).await?;
+        let mut lists = [(query, keys)];
+        if let Some(mut moment) = moment {
+            moment.settle(&mut lists).await?;
+        }
+        let [(_, keys)] = lists;
+        Ok(keys)
+    }
+
+    /// Holds the namespace for a write, and returns all its keys. Returns `None` if it is empty, or has no moments.
+    pub fn hold_all_keys(&self) -> LocalFuture<'_, Result<Option<(Moment, Vec<Bytes>)>, Reply>> {
+        Box::pin(async {
+            let Some(mut moment) = Moment::begin(self, b"").await? else { return Ok(None) };
+            let query = KeyQuery { pattern: "*".into(), only: None };
+            let mut lists = [(query.clone(), self.list(&query, usize::MAX).await?)];
+            if moment.catch_up(&mut lists).await? && lists[0].1.is_empty() {
+                return Ok(None);
+            }
+            moment.hold_settled(&mut lists, true).await?;
+            let [(_, keys)] = lists;
+            Ok(Some((moment, keys)))
+        })
+    }
+
     /// Like [`Self::list`], but begins at a cursor, and stops once it has `count` keys. Also returns the next cursor.
     pub(crate) async fn list_from(
         &self,
@@ -126,19 +157,6 @@ impl Walk {
         bytes_max: usize,
     ) -> Result<(u64, Vec<Bytes>), Reply> {
         let mut listed = Vec::new();
-        // A listed key shares the memory of its whole page, so it is copied.
-        let mut collect = |key: Bytes| listed.push(Bytes::copy_from_slice(&key));
-        let next = self.each_match(query, (cursor, count), bytes_max, &mut collect).await?;
-        Ok((next, listed))
-    }
-
-    async fn each_match(
-        &self,
-        query: &KeyQuery,
-        (cursor, count): (u64, usize),
-        bytes_max: usize,
-        visit: &mut dyn FnMut(Bytes),
-    ) -> Result<u64, Reply> {
         let mut sieve = Sieve::of(&query.pattern, self.node())?;
         let mut pager = self.pager(cursor);
         pager.prefix = sieve.prefix.clone();
@@ -148,8 +166,8 @@ impl Walk {
             let page = self.next_page(&mut pager, missing.saturating_add(skipped)).await?;
             let examined = page.keys.len() + page.omitted;
             let mut keys = sieve.pick(page.keys).await;
-            if let Some(only) = query.only {
-                keys = self.of_type(keys, only).await?;
+            if query.only.is_some() {
+                keys = self.existing(keys, query.only).await?;
             }
             skipped += examined - keys.len();
             missing = missing.saturating_sub(keys.len());
@@ -157,9 +175,17 @@ impl Walk {
             if bytes > bytes_max {
                 return Err(reply_too_large(bytes_max));
             }
-            keys.into_iter().for_each(&mut *visit);
+            // A listed key shares the memory of its whole page, so it is copied.
+            listed.extend(keys.iter().map(|key| Bytes::copy_from_slice(key)));
         }
-        Ok(pager.position().map_or(0, KeyOrder::cursor))
+        Ok((pager.position().map_or(0, KeyOrder::cursor), listed))
+    }
+
+    /// Whether a key is in one of the partitions.
+    fn has(&self, key: &[u8]) -> bool {
+        let partition =
+            self.node().record(|it| Some(it?.partition_of(self.template.namespace, key)));
+        partition.is_some_and(|it| self.partitions.binary_search(&it).is_ok())
     }
 
     fn node(&self) -> &LocalNode {
@@ -244,20 +270,15 @@ pub(crate) fn keys(call: &Call<'_>) -> Decided {
     let walk = Walk::narrow(call.connection)?;
     let bytes_max = call.router().settings.output_bytes_max;
     Ok(Route::Task(Box::pin(async move {
-        // The keys are encoded as they arrive, after some room for the header. They have the same bytes in both protocols.
-        let (mut encoded, mut count) = (vec![0; HEADER_BYTES_MAX], 0);
-        let mut encode = |key| {
-            Reply::Bulk(key).encode(Protocol::Resp2, &mut encoded);
-            count += 1;
+        let keys = match walk.list_at_one_moment(query, bytes_max).await {
+            Ok(keys) => keys,
+            Err(error) => return error,
         };
-        if let Err(error) = walk.each_match(&query, (0, usize::MAX), bytes_max, &mut encode).await {
-            return error;
-        }
-        let mut header = Vec::new();
-        Reply::put_array_header(&mut header, count);
-        let start = HEADER_BYTES_MAX - header.len();
-        encoded[start..HEADER_BYTES_MAX].copy_from_slice(&header);
-        Reply::Encoded(Bytes::from(encoded).slice(start..).into())
+        // The keys have the same bytes in both protocols.
+        let mut encoded = Vec::new();
+        Reply::put_array_header(&mut encoded, keys.len());
+        keys.into_iter().for_each(|key| Reply::Bulk(key).encode(Protocol::Resp2, &mut encoded));
+        Reply::Encoded(Bytes::from(encoded).into())
     })))
 }
 
@@ -310,7 +331,7 @@ fn scan_page(cursor: u64, mut options: ScanOptions, walk: Walk) -> Route {
         match options.type_name.map(|name| KeyType::named(&name)) {
             None => {}
             Some(None) => keys.clear(),
-            Some(Some(only)) => match walk.of_type(keys, only).await {
+            Some(Some(only)) => match walk.existing(keys, Some(only)).await {
                 Ok(picked) => keys = picked,
                 Err(error) => return error,
             },
@@ -363,15 +384,16 @@ fn scan_options(call: &Call<'_>) -> Result<ScanOptions, Reply> {
 }
 
 impl Walk {
-    /// The keys whose values have this type. A listing does not contain types, so each key is read.
-    async fn of_type(&self, keys: Vec<Bytes>, only: KeyType) -> Result<Vec<Bytes>, Reply> {
+    /// Reads these keys, and returns those that exist with this type, or with any. The reads are silent, so they pass a hold.
+    async fn existing(&self, keys: Vec<Bytes>, only: Option<KeyType>) -> Result<Vec<Bytes>, Reply> {
         let peek =
             |key: &Bytes| Request { key: key.clone(), action: Action::Peek, ..self.template };
         let (reads, mut keys) = (keys.iter().map(peek).collect(), keys.into_iter());
         let mut picked = Vec::new();
         let pick = |outcome| match outcome {
             Outcome::Found(found) => {
-                let is_wanted = found.key_type() == Some(only);
+                let is_wanted =
+                    found.key_type().is_some_and(|it| only.is_none_or(|only| only == it));
                 picked.extend(keys.next().filter(|_| is_wanted));
                 Ok(())
             }
@@ -380,7 +402,8 @@ impl Walk {
             }
             _ => Err(mismatch()),
         };
-        self.node().for_each(reads, pick).await.map(|()| picked)
+        let submit = |read, reply| self.node().submit_silently(read, reply);
+        self.node().for_each_by(reads, &submit, pick).await.map(|()| picked)
     }
 
     /// Returns the next cursor, and the keys from this cursor on. As in Redis, `COUNT` limits the live keys that are

@@ -1,8 +1,8 @@
 //! [`Pager`]: reads the keys of some partitions in order, one page at a time.
 //!
 //! One request covers as many partitions as should fill a page, so a listing costs what its keys cost. In a
-//! consistent namespace, a request covers one partition. The pager then sends several at once, and
-//! uses the key counts to skip empty partitions.
+//! consistent namespace, a request covers one partition. The pager then sends several at once. There, and in a
+//! namespace with fewer keys than partitions, it uses the key counts to skip empty partitions.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -56,7 +56,7 @@ pub struct Pager {
     sample: (usize, usize),
     /// The least page size. It doubles after a page of deleted keys.
     limit_min: usize,
-    /// The requests for single partitions so far, or `None` once the counts have been fetched.
+    /// The partitions that were requested so far, or `None` once the counts have been fetched.
     uncounted: Option<usize>,
 }
 
@@ -156,8 +156,12 @@ impl Pager {
         let spans_partitions = !self.node.is_consistent(self.template.namespace);
         let mut width = if self.ahead.is_empty() { self.width_for(limit) } else { 1 };
         let mut limit = limit;
-        if !spans_partitions && self.ahead.is_empty() {
+        // An owner reads from disk for each partition, even if only other namespaces have keys there.
+        let is_sparse = self.sample.1 < self.sample.0;
+        if (is_sparse || !spans_partitions) && self.ahead.is_empty() {
             self.skip_empty_partitions(width).await;
+        }
+        if !spans_partitions && self.ahead.is_empty() {
             width = width.min(REQUESTS_AT_ONCE);
             limit = limit.min(SHORT_PAGE_KEYS.max(limit / width));
         }

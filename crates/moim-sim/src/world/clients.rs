@@ -556,6 +556,7 @@ fn answer_of(outcome: Outcome) -> Answer {
         | Outcome::Objects(_)
         | Outcome::Changes(_)
         | Outcome::Confirmed
+        | Outcome::Moment(_)
         | Outcome::Heat(_)) => Answer::Unknown(format!("not what was asked: {unasked:?}")),
     }
 }

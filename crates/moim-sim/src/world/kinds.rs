@@ -43,6 +43,9 @@ pub(crate) enum Kind {
     /// A request on its way to a merging step.
     #[cfg(test)]
     Forward,
+    /// A message about a cut, or about the moment of a listing.
+    #[cfg(test)]
+    Cut,
     /// A question of anti-entropy.
     Exchange,
     /// A message about sizes or evictions.
@@ -141,6 +144,8 @@ impl Kind {
             | Message::Write { .. } => Self::Plain,
             Message::Exchange { .. } => Self::Exchange,
             Message::Limits(_) => Self::Limits,
+            #[cfg(test)]
+            Message::Cut(..) => Self::Cut,
             #[cfg(test)]
             Message::Forward { .. } => Self::Forward,
             Message::Membership(

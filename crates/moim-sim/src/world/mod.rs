@@ -25,6 +25,7 @@
 //! | `message_order` | the order of the messages that concurrent scripts publish |
 //! | `pubsub` | subscribing and publishing during faults |
 //! | `pipelines` | checking the order of one connection's commands during faults |
+//! | `listing_races` | racing scripts that list keys during faults |
 //! | `queues` | streams, blocking pops and a counter during faults |
 //! | `consistent` | using a consistent namespace during faults |
 //! | `fenced` | using one slot of an available namespace as if it were one Redis |
@@ -69,6 +70,7 @@ mod kinds;
 mod lag;
 mod leases;
 mod lifetimes;
+mod listing_races;
 mod logged;
 mod message_order;
 mod network;

@@ -127,6 +127,7 @@ fn key_of(input: &Input) -> Option<(NamespaceId, &Bytes, bool)> {
                 | Action::Count { .. }
                 | Action::Objects { .. }
                 | Action::Consistent(_)
+                | Action::Moment(_)
                 | Action::Heat => {
                     return None;
                 }

@@ -66,6 +66,11 @@ impl Store {
         }
         // A key that is not cached counts as new. `metering` notices if that was wrong.
         let held = self.peek_at(&key).and_then(|it| Some((it.header()?, it.record_bytes())));
+        self.key_changes.note(
+            &key,
+            held.as_ref().map(|it| &it.0),
+            stored.as_ref().map(|it| &it.header),
+        );
         self.count_change(
             &key,
             held.as_ref().map(|(header, bytes)| (header, *bytes)),

@@ -15,6 +15,7 @@ mod counting;
 mod evicted;
 mod footprint;
 mod journal;
+pub mod key_changes;
 mod leased;
 mod logged;
 mod observed;
@@ -154,6 +155,7 @@ pub struct Store {
     logged: logged::Logged,
     borrowers: Vec<votes::Borrower>,
     pub observed: Observed,
+    pub key_changes: key_changes::KeyChanges,
     pub locks: crate::locks::LockIndex,
     pub leased: leased::Leased,
     /// Increases whenever keys may stop being held although their copies stay the same: a lock table changes, or a vote is
@@ -211,6 +213,7 @@ impl Store {
             logged: logged::Logged::default(),
             borrowers: Vec::new(),
             observed: Observed::default(),
+            key_changes: key_changes::KeyChanges::default(),
             locks: crate::locks::LockIndex::default(),
             leased: leased::Leased::default(),
             ended_holds: 0,

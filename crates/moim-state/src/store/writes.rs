@@ -75,6 +75,7 @@ impl Store {
         if let Some((place, hash, user_key)) = keyspace::place_of(key) {
             let new = stored.as_ref().map(|stored| &stored.header);
             self.trees.change(place, (user_key, hash), held.as_ref(), new);
+            self.key_changes.note(key, held.as_ref(), new);
         }
         let is_large = |header: &Header| header.large().is_some();
         if held.as_ref().is_some_and(is_large)

@@ -180,6 +180,7 @@ impl Delivery {
             Action::Objects { query, cut, allow_incomplete } => {
                 self.quorums.begin_objects(job, (query, cut), allow_incomplete, state);
             }
+            Action::Moment(_) => unreachable!("the node carries the questions of moments"),
             Action::Heat => self.quorums.begin_heat(job.origin, None, state),
             Action::Consistent(_) => {
                 self.quorums.finish(job.origin, Outcome::Failed(Failure::NotConsistent), state);

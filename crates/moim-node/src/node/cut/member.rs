@@ -55,7 +55,8 @@ impl Node {
     #[cold]
     fn hold_input(&mut self, input: Input) -> Option<Input> {
         let is_held = |it: &Request| {
-            !matches!(it.action, Action::Objects { .. } | Action::Heat) && self.is_cut(it.namespace)
+            !matches!(it.action, Action::Objects { .. } | Action::Heat | Action::Moment(_))
+                && self.is_cut(it.namespace)
         };
         let waits = match &input {
             Input::Request(_, request) => is_held(request),
@@ -145,10 +146,12 @@ impl Node {
             return true;
         }
         let (progress, answer) = match hold.progress {
-            Progress::Draining if !self.has_running_updates() => {
+            Progress::Draining if !self.has_running_updates_in(|it| self.is_cut(it)) => {
                 (Progress::Drained, CutMessage::Done(Stage::Hold))
             }
-            Progress::Settling { wall_ms, record } if !self.has_open_steps() => {
+            Progress::Settling { wall_ms, record }
+                if !self.has_open_steps_in(|it| self.is_cut(it)) =>
+            {
                 match self.pin(wall_ms, record) {
                     Some(pinned) => (pinned, CutMessage::Done(Stage::Pin)),
                     None => (Progress::Drained, CutMessage::Busy),
@@ -163,17 +166,20 @@ impl Node {
         false
     }
 
-    fn has_running_updates(&self) -> bool {
-        self.coordinator.has_updates_in(|it, _| self.is_cut(it))
-            || self.coordinator.delivery().has_submitted_write(|it| self.is_cut(it))
+    pub(in crate::node) fn has_running_updates_in(
+        &self,
+        is_such: impl Fn(NamespaceId) -> bool,
+    ) -> bool {
+        self.coordinator.has_updates_in(|it, _| is_such(it))
+            || self.coordinator.delivery().has_submitted_write(&is_such)
     }
 
-    fn has_open_steps(&self) -> bool {
-        let is_cut = |it| self.is_cut(it);
+    /// Whether this node may lack writes of a step in such a namespace.
+    pub(in crate::node) fn has_open_steps_in(&self, is_such: impl Fn(NamespaceId) -> bool) -> bool {
         self.state.keeps(Safeguard::SettledPins)
-            && (self.fence.has_open_vote_in(is_cut)
-                || self.consensus.has_open_entry(is_cut)
-                || self.state.awaits_wide_step(is_cut))
+            && (self.fence.has_open_vote_in(&is_such)
+                || self.consensus.has_open_entry(&is_such)
+                || self.state.awaits_wide_step(&is_such))
     }
 
     fn pin(&mut self, wall_ms: u64, record: u64) -> Option<Progress> {

@@ -170,7 +170,7 @@ impl Execution<'_> {
             self.items.push(item);
         }
         let atomic = atomic::members(self.connection, &self.items, &watched)?;
-        self.place_reads().await;
+        self.place_reads().await?;
         if division == Division::ByScope
             && let Some(replies) = super::whole::run(self.connection, &self.items, &watched).await
         {
@@ -195,16 +195,16 @@ impl Execution<'_> {
         }
     }
 
-    /// Keeps the reads that only a connection can run from seeing later writes. Those before the first write run now.
-    /// Listings between two writes join the step.
-    async fn place_reads(&mut self) {
+    /// Keeps the reads that only a connection can run from seeing later writes. Short listings join the step. Other reads run now if
+    /// they come before the first write. A long listing between two writes has no place, so the transaction is refused.
+    async fn place_reads(&mut self) -> Result<(), Reply> {
         let writes = |item: &Item| item.reply.is_none() && item.writes();
-        let Some(first) = self.items.iter().position(writes) else { return };
+        let Some(first) = self.items.iter().position(writes) else { return Ok(()) };
         let last = self.items.iter().rposition(writes).unwrap_or(first);
         let session = self.connection.request(&[], Action::Get);
         let mut listings = 0;
         let mut sizes = BTreeMap::new();
-        for at in 0..last {
+        for at in 0..self.items.len() {
             let item = &self.items[at];
             if item.kind != Kind::Connection
                 || item.reply.is_some()
@@ -214,11 +214,7 @@ impl Execution<'_> {
             }
             let is_listing = item.row.name == "randomkey"
                 || (item.row.name == "scan" && item.command.borrow().is(1, "0"));
-            if at < first {
-                self.use_template(&item.template);
-                let reply = run_at_once(self.connection, item.command.borrow()).await;
-                self.answer(at, reply);
-            } else if is_listing && listings < LISTINGS_MAX {
+            if is_listing && listings < LISTINGS_MAX {
                 let size = match sizes.get(&item.template.namespace) {
                     Some(&known) => known,
                     None => self.estimate_keys(&item.template).await.unwrap_or(u64::MAX),
@@ -227,11 +223,26 @@ impl Execution<'_> {
                 if size <= listed_keys_max(item.command.borrow()) {
                     listings += 1;
                     self.items[at].kind = Kind::Keyless;
+                    continue;
                 }
+            }
+            if at < first {
+                self.use_template(&item.template);
+                let reply = run_at_once(self.connection, item.command.borrow()).await;
+                self.answer(at, reply);
+            } else if at < last && matches!(item.row.name, "scan" | "clusterscan" | "randomkey") {
+                return Err(Reply::error(format!(
+                    "EXECABORT Transaction discarded because of: ERR {} cannot run between two writes, unless it is one of \
+                     {LISTINGS_MAX} that list the whole database, which has at most {} keys; nothing was changed. Queue it \
+                     before the first write or after the last, or use KEYS",
+                    item.row.name.to_ascii_uppercase(),
+                    listed_keys_max(item.command.borrow())
+                )));
             }
             self.take_turns().await;
         }
         self.use_template(&session);
+        Ok(())
     }
 
     async fn estimate_keys(&self, template: &Request) -> Option<u64> {

@@ -17,6 +17,7 @@ mod journal;
 mod large_cluster;
 mod large_groups;
 mod lifetimes;
+mod listing_races;
 mod loads;
 mod long_transfers;
 mod messages;

@@ -1,0 +1,274 @@
+//! Commands about all keys beside other clients: each must see or change the database at one moment.
+
+use std::sync::Barrier;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::thread;
+
+use anyhow::{Result, bail, ensure};
+use moim_e2e::{Cluster, Connection, Reply, Server, eventually, step};
+
+const SEAT: &str =
+    "if #redis.call('KEYS', ARGV[1]) >= 3 then return 0 end redis.call('SET', KEYS[1], 1) return 1";
+const COUNTED_SEAT: &str =
+    "if redis.call('DBSIZE') >= 3 then return 0 end redis.call('SET', KEYS[1], 1) return 1";
+const WRITER: &str = "if #redis.call('KEYS', 'reader:*') > 0 then return 0 end redis.call('SET', KEYS[1], 1) return 1";
+const READER: &str = "if redis.call('EXISTS', KEYS[1]) == 1 then return 0 end redis.call('SET', KEYS[2], 1) return 1";
+const MEMBER: &str = "if #redis.call('KEYS', 'member:*') == 0 then redis.call('DEL', KEYS[2]) end
+    redis.call('SET', KEYS[1], 1) return redis.call('RPUSH', KEYS[2], KEYS[1])";
+
+/// Clients of one database, spread over some servers.
+struct Clients(Vec<Connection>);
+
+impl Clients {
+    fn connect(cluster: &Cluster, servers: &[u16], database: &str) -> Result<Self> {
+        let connect = |&server| {
+            let mut client = cluster.redis(server)?;
+            eventually("the server knows the database", || client.expect(&["SELECT", database]))?;
+            Ok(client)
+        };
+        servers.iter().cycle().take(8).map(connect).collect::<Result<_>>().map(Self)
+    }
+
+    /// Empties the database, and lets some clients start at once. Returns their numbers in order.
+    fn race(
+        &mut self,
+        count: usize,
+        run: impl Fn(usize, &mut Connection) -> Result<Reply> + Sync,
+    ) -> Result<Vec<i64>> {
+        self.0[0].expect(&["FLUSHDB"])?;
+        let start = Barrier::new(count);
+        let run = |at, client| {
+            start.wait();
+            match run(at, client)? {
+                Reply::Integer(number) => Ok(number),
+                other => bail!("{other}"),
+            }
+        };
+        thread::scope(|scope| {
+            let clients = self.0.iter_mut().take(count).enumerate();
+            let threads: Vec<_> =
+                clients.map(|(at, it)| scope.spawn(move || run(at, it))).collect();
+            threads.into_iter().map(|it| it.join().expect("a client does not panic")).collect()
+        })
+    }
+
+    fn race_programs(&mut self) -> Result<()> {
+        for (script, prefix) in [(SEAT, "seat"), (SEAT, "{room}seat"), (COUNTED_SEAT, "seat")] {
+            let wins = self.race(8, |at, it| {
+                it.expect(&["EVAL", script, "1", &format!("{prefix}:{at}"), &format!("{prefix}:*")])
+            })?;
+            ensure!(wins.iter().sum::<i64>() == 3, "{script}: {wins:?}");
+        }
+        let wins = self.race(4, |at, it| match at {
+            0 => it.expect(&["EVAL", WRITER, "1", "writer"]),
+            _ => it.expect(&["EVAL", READER, "2", "writer", &format!("reader:{at}")]),
+        })?;
+        ensure!(wins == [1, 0, 0, 0] || wins == [0, 1, 1, 1], "{wins:?}");
+        let mut notes = self.race(4, |at, it| {
+            it.expect(&["EVAL", MEMBER, "2", &format!("member:{at}"), "notes"])
+        })?;
+        notes.sort_unstable();
+        ensure!(notes == [1, 2, 3, 4], "{notes:?}");
+        let mut seen = self.race(6, |at, it| {
+            let replies = transact(it, &[&format!("SET seat:{at} 1"), "KEYS seat:*"])?;
+            Ok(Reply::Integer(i64::try_from(items(&items(&replies)?[1])?.len())?))
+        })?;
+        seen.sort_unstable();
+        ensure!(seen == [1, 2, 3, 4, 5, 6], "{seen:?}");
+        Ok(())
+    }
+
+    /// Runs `check` while another client keeps renaming one key, until that key is gone.
+    fn beside_renames(&mut self, check: impl FnOnce(&mut Connection) -> Result<()>) -> Result<()> {
+        let [checker, mover, ..] = &mut self.0[..] else { bail!("too few clients") };
+        mover.expect(&["SET", "job:0", "1"])?;
+        let is_done = AtomicBool::new(false);
+        thread::scope(|scope| {
+            let renames = scope.spawn(|| -> Result<()> {
+                for name in (0..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                    let reply = mover.call(&[
+                        "RENAME",
+                        &format!("job:{name}"),
+                        &format!("job:{}", name + 1),
+                    ])?;
+                    if !reply.is_ok() {
+                        ensure!(reply.error_code() == Some("ERR"), "{reply}");
+                        break;
+                    }
+                }
+                Ok(())
+            });
+            let checked = check(checker);
+            is_done.store(true, Ordering::Relaxed);
+            renames.join().expect("the client does not panic").and(checked)
+        })
+    }
+
+    fn list_and_flush_beside_renames(&mut self, keys: usize, rounds: usize) -> Result<()> {
+        fill(&mut self.0[0], keys)?;
+        self.beside_renames(|client| {
+            for _ in 0..rounds {
+                let listed = client.expect(&["KEYS", "job:*"])?;
+                ensure!(items(&listed)?.len() == 1, "{listed}");
+            }
+            Ok(())
+        })?;
+        self.0[0].expect(&["FLUSHDB"])?;
+        for command in ["FLUSHDB", "FLUSHALL"].into_iter().cycle().take(rounds) {
+            fill(&mut self.0[0], 100)?;
+            self.beside_renames(|client| client.expect(&[command]).map(drop))?;
+            let left = self.0[0].expect(&["KEYS", "*"])?;
+            ensure!(items(&left)?.is_empty(), "{command} has left {left}");
+        }
+        Ok(())
+    }
+}
+
+fn items(reply: &Reply) -> Result<&[Reply]> {
+    if let Reply::Array(items) = reply { Ok(items) } else { bail!("{reply}") }
+}
+
+fn transact(client: &mut Connection, lines: &[&str]) -> Result<Reply> {
+    for line in ["MULTI"].iter().chain(lines) {
+        client.expect(&line.split(' ').collect::<Vec<_>>())?;
+    }
+    Ok(client.call(&["EXEC"])?)
+}
+
+fn fill(client: &mut Connection, keys: usize) -> Result<()> {
+    let names: Vec<_> = (0..keys).map(|number| format!("key:{number}:value")).collect();
+    for names in names.chunks(500) {
+        let pairs = names.iter().flat_map(|name| [name.as_str(), "1"]);
+        client.expect(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>())?;
+    }
+    Ok(())
+}
+
+/// Before each swap, the hidden database gets a higher version. No read may return less than an earlier read has.
+fn swap_beside_readers(cluster: &Cluster, servers: &[u16], swaps: i64) -> Result<()> {
+    let (mut readers, mut swapper) = (Clients::connect(cluster, servers, "2")?, cluster.redis(1)?);
+    readers.0[0].expect(&["SET", "version", "0"])?;
+    swapper.expect(&["SELECT", "3"])?;
+    let (highest, is_done) = (AtomicI64::new(0), AtomicBool::new(false));
+    let read = |client: &mut Connection| -> Result<()> {
+        while !is_done.load(Ordering::SeqCst) {
+            let floor = highest.load(Ordering::SeqCst);
+            let version: i64 =
+                client.expect(&["GET", "version"])?.text().unwrap_or_default().parse()?;
+            ensure!(version >= floor, "version {version} was read after {floor}");
+            highest.fetch_max(version, Ordering::SeqCst);
+        }
+        Ok(())
+    };
+    thread::scope(|scope| {
+        let threads: Vec<_> =
+            readers.0.iter_mut().take(servers.len()).map(|it| scope.spawn(|| read(it))).collect();
+        let swapped = (1..=swaps).try_for_each(|version| {
+            swapper.expect(&["SET", "version", &version.to_string()])?;
+            swapper.expect(&["SWAPDB", "2", "3"]).map(drop)
+        });
+        is_done.store(true, Ordering::SeqCst);
+        threads
+            .into_iter()
+            .try_for_each(|it| it.join().expect("a reader does not panic"))
+            .and(swapped)
+    })
+}
+
+fn check_moments(count: u16, presets: &[&str], rounds: usize, keys: usize) -> Result<()> {
+    let cluster = Cluster::start_with(count, Server::long_timeouts)?;
+    let servers = cluster.founders();
+    for preset in presets {
+        let option = if *preset == "slots" {
+            "mode=consistent".to_owned()
+        } else {
+            format!("--for {preset}")
+        };
+        cluster.shell(1, &format!("moim namespace create {preset} {option}"))?.successful()?;
+    }
+    for database in ["0"].iter().chain(presets) {
+        step!("programs, KEYS and flushes in {database}");
+        let mut clients = Clients::connect(&cluster, &servers, database)?;
+        (0..rounds).try_for_each(|_| clients.race_programs())?;
+        clients.list_and_flush_beside_renames(if *database == "0" { keys } else { 200 }, rounds)?;
+    }
+    step!("swaps");
+    swap_beside_readers(&cluster, &servers, 4 * i64::try_from(rounds)?)
+}
+
+#[test]
+fn commands_about_all_keys_see_one_moment_on_three_servers() -> Result<()> {
+    check_moments(3, &["locks"], 4, 10_000)
+}
+
+#[test]
+fn commands_about_all_keys_see_one_moment_on_one_server() -> Result<()> {
+    check_moments(1, &[], 4, 10_000)
+}
+
+#[test]
+#[ignore = "long"]
+fn commands_about_all_keys_see_one_moment_on_five_servers() -> Result<()> {
+    check_moments(5, &["locks", "queue", "slots"], 20, 20_000)
+}
+
+#[test]
+#[ignore = "long, timed"]
+fn listings_see_one_moment_beside_a_paused_and_a_dead_server() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    // The first server of the ring gives the turns, so each server fails once.
+    for failed in 1..=3 {
+        let others: Vec<u16> = (1..=3).filter(|it| *it != failed).collect();
+        let mut clients = Clients::connect(&cluster, &others, "0")?;
+        for is_killed in [false, true] {
+            step!("server {failed} is {}", if is_killed { "killed" } else { "paused" });
+            if is_killed {
+                cluster.kill(&[failed])?
+            } else {
+                cluster.pause(failed)?
+            }
+            (0..3).try_for_each(|_| clients.race_programs())?;
+            clients.list_and_flush_beside_renames(200, 3)?;
+            if is_killed {
+                cluster.restart(&[failed])?
+            } else {
+                cluster.resume(failed)?
+            }
+            cluster.await_all_up(&[1, 2, 3])?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_program_lists_in_its_own_order_and_with_many_patterns() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let mut client = cluster.redis(1)?;
+    fill(&mut client, 200)?;
+
+    step!("a SCAN keeps its place among writes, or the transaction changes nothing");
+    let refused = transact(&mut client, &["SET new 1", "SCAN 0 COUNT 50", "DEL key:0:value"])?;
+    ensure!(refused.error_code() == Some("EXECABORT"), "{refused}");
+    ensure!(client.expect(&["EXISTS", "new", "key:0:value"])? == Reply::Integer(1));
+    let replies = transact(&mut client, &["SET new 1", "SCAN 0 COUNT 500", "DEL new"])?;
+    ensure!(items(&items(&items(&replies)?[1])?[1])?.len() == 201, "{replies}");
+
+    step!("scripts delete the matches of 120 patterns");
+    let patterns: Vec<_> = (0..120).map(|number| format!("key:{number}:*")).collect();
+    for listing in
+        ["redis.call('KEYS', pattern)", "redis.call('SCAN', 0, 'MATCH', pattern, 'COUNT', 1000)[2]"]
+    {
+        fill(&mut client, 200)?;
+        let script = format!(
+            "local sum = 0 for _, pattern in ipairs(ARGV) do sum = sum + redis.call('DEL', unpack({listing})) end return sum"
+        );
+        let words = ["EVAL", &script, "0"].into_iter().chain(patterns.iter().map(String::as_str));
+        ensure!(client.expect(&words.collect::<Vec<_>>())? == Reply::Integer(120));
+        ensure!(client.expect(&["DBSIZE"])? == Reply::Integer(80));
+    }
+
+    step!("one node's cluster port flushes the whole database");
+    Connection::open(cluster.addresses(2).cluster)?.expect(&["FLUSHDB"])?;
+    ensure!(client.expect(&["DBSIZE"])? == Reply::Integer(0));
+    Ok(())
+}

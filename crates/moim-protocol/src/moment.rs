@@ -1,0 +1,94 @@
+//! The questions with which a router lists the keys of a namespace at one moment. `moim-router/src/keyspace/moment` has the
+//! protocol.
+
+use bytes::Bytes;
+use moim_core::{NamespaceId, NodeId};
+
+/// A member forgets a moment this long after its last question, in milliseconds.
+pub const LEASE_MS: u64 = 10_000;
+
+/// The ends of a question or an answer. Any other node passes the message on, so that it can go round a failed link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ends {
+    /// The node that asks.
+    pub router: NodeId,
+    /// The node that answers.
+    pub member: NodeId,
+}
+
+/// A router's question to one member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Question {
+    /// A random number that identifies the moment.
+    pub id: u64,
+    /// The origin of the namespace.
+    pub origin: NamespaceId,
+    /// What the member should do.
+    pub step: Step,
+}
+
+/// What a member does for a moment. Each step may be repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Record which keys with this prefix appear in this generation, or vanish from it.
+    Begin(NamespaceId, Bytes),
+    /// Answer when this moment may hold the namespace. Only one member is asked.
+    Turn {
+        /// Whether no other moment may hold it at the same time.
+        is_exclusive: bool,
+    },
+    /// Hold the clients' requests, and answer when the running updates have ended.
+    Hold {
+        /// As in [`Self::Turn`].
+        is_exclusive: bool,
+        /// The members that do not hold their clients. Their messages must wait too.
+        absent: Vec<NodeId>,
+    },
+    /// Like an exclusive hold, but it begins only when the namespace has another generation. The requests for the former one must not
+    /// wait, because they would then run after the switch. A later [`Self::Hold`] waits for their end.
+    Switch,
+    /// Return the recorded keys.
+    Changes {
+        /// The position that the member's last answer had.
+        since: u64,
+        /// Whether the member must still have its hold.
+        is_held: bool,
+    },
+    /// End the turn and the hold.
+    Release,
+    /// Renew the lease.
+    Keep,
+    /// Forget the moment.
+    End,
+}
+
+impl Step {
+    /// Whether the member answers.
+    pub fn has_answer(&self) -> bool {
+        !matches!(self, Self::Keep | Self::End)
+    }
+}
+
+/// A member's answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The member has done the step. After a release, this confirms that its hold has lasted.
+    Done,
+    /// The answer to [`Step::Begin`] and [`Step::Changes`].
+    Changes {
+        /// The keys that have appeared or vanished.
+        keys: Vec<Bytes>,
+        /// The position after them.
+        until: u64,
+        /// Whether the member has stored all writes that it has voted for.
+        is_settled: bool,
+    },
+    /// The turn or the hold has not begun in time.
+    Busy,
+    /// The member has lost the moment, its hold or some of its changes.
+    Lost,
+    /// The member is connected, but does not answer.
+    Silent,
+    /// The member is not connected.
+    Down,
+}
