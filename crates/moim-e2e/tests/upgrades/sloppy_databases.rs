@@ -25,7 +25,7 @@ fn the_databases_become_strict_while_hints_wait() -> Result<()> {
     })?;
     cluster.moim(&["namespace", "set", "3", "ttl_ms=3600000"])?.successful()?;
     let backup = cluster.root().join("backup").display().to_string();
-    cluster.moim(&["backup", "create", "--to", &backup])?.successful()?;
+    cluster.moim(&["backup", "create", "--allow-stale", "--to", &backup])?.successful()?;
     for server in 1..=3 {
         replace(&cluster, server, &new)?;
     }
