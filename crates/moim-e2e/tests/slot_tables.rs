@@ -1,4 +1,4 @@
-//! The servers must agree on the slot table, because they divide `SCAN` and `FLUSHDB` by it.
+//! The servers must agree on the slot table, because they divide `SCAN` and `KEYS` by it.
 
 use std::thread;
 use std::time::{Duration, Instant};
