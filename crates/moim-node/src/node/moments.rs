@@ -175,6 +175,29 @@ impl Database {
         self.is_held() || !self.requests.is_empty()
     }
 
+    /// Queues a claim for a turn or a hold.
+    fn want(&mut self, at: usize, (op, step): (u64, Step), origin: NamespaceId, state: &NodeState) {
+        let (claims, now_ms) = (&mut self.claims, state.now.mono_ms);
+        let (claim, is_turn) = (&mut claims[at], matches!(step, Step::Turn { .. }));
+        claim.is_exclusive = !matches!(
+            step,
+            Step::Turn { is_exclusive: false } | Step::Hold { is_exclusive: false, .. }
+        );
+        claim.question = Some((op, now_ms + BUSY_MS));
+        let current = state.placement.namespaces().by_origin(origin).map(Namespace::id);
+        claim.awaits_switch = current.filter(|_| step == Step::Switch);
+        if let Step::Hold { absent, .. } = step
+            && state.options.keeps(Safeguard::AbsentMembersWait)
+        {
+            self.absent.extend(absent);
+        }
+        let grant = if is_turn { &mut claim.turn } else { &mut claim.hold };
+        if *grant == Grant::None {
+            *grant = Grant::Wanted;
+            claims[at..].rotate_left(1);
+        }
+    }
+
     /// Starts the next turn after the rest. All waiting listings share one turn.
     fn advance_turns(&mut self, state: &mut NodeState) {
         let now_ms = state.now.mono_ms;
@@ -301,8 +324,8 @@ impl Node {
             && !self.has_open_steps_in(self.has_origin(origin));
         let state = &mut self.state;
         let (now_ms, logs) = (state.now.mono_ms, &mut state.store.key_changes.by_namespace);
-        let Database { claims, absent: all_absent, .. } =
-            self.moments.by_origin.entry(origin).or_default();
+        let database = self.moments.by_origin.entry(origin).or_default();
+        let claims = &mut database.claims;
         let known = claims.iter().position(|it| (it.router, it.id) == (router, id));
         if let Some(at) = known {
             (claims[at].via, claims[at].until_mono_ms) = (via, now_ms + LEASE_MS);
@@ -314,7 +337,6 @@ impl Node {
                     log.prefixes.push(prefix.clone());
                 }
                 let (since, until_mono_ms) = (log.next, now_ms + LEASE_MS);
-                let (turn, hold, is_exclusive, question) = (Grant::None, Grant::None, false, None);
                 claims.retain(|it| (it.router, it.id) != (router, id));
                 claims.push(Claim {
                     id,
@@ -324,11 +346,11 @@ impl Node {
                     prefix,
                     since,
                     until_mono_ms,
-                    is_exclusive,
-                    turn,
-                    hold,
+                    is_exclusive: false,
+                    turn: Grant::None,
+                    hold: Grant::None,
                     awaits_switch: None,
-                    question,
+                    question: None,
                 });
                 // Listings read the disk, so it must have all changes before the first recorded one.
                 let start = Answer::Changes { keys: Vec::new(), until: since, is_settled };
@@ -339,25 +361,7 @@ impl Node {
             (Step::Keep | Step::End, _) => return,
             (_, None) => Answer::Lost,
             (step @ (Step::Turn { .. } | Step::Hold { .. } | Step::Switch), Some(at)) => {
-                let (claim, is_turn) = (&mut claims[at], matches!(step, Step::Turn { .. }));
-                claim.is_exclusive = !matches!(
-                    step,
-                    Step::Turn { is_exclusive: false } | Step::Hold { is_exclusive: false, .. }
-                );
-                claim.question = Some((op, now_ms + BUSY_MS));
-                let current = state.placement.namespaces().by_origin(origin).map(Namespace::id);
-                claim.awaits_switch = current.filter(|_| step == Step::Switch);
-                if let Step::Hold { absent, .. } = step
-                    && state.options.keeps(Safeguard::AbsentMembersWait)
-                {
-                    all_absent.extend(absent);
-                }
-                let grant = if is_turn { &mut claim.turn } else { &mut claim.hold };
-                if *grant == Grant::None {
-                    *grant = Grant::Wanted;
-                    claims[at..].rotate_left(1);
-                }
-                return;
+                return database.want(at, (op, step), origin, state);
             }
             (Step::Changes { is_held: true, .. }, Some(at)) if claims[at].hold != Grant::Given => {
                 Answer::Lost

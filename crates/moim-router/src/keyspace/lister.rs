@@ -43,7 +43,7 @@ impl Lister {
                 listings.patterns.push((query, keys.into()));
             }
             Need::Scan { query, cursor, count } => {
-                supply_scan(walk, query, (cursor, count), listings).await?
+                supply_scan(walk, query, (cursor, count), listings).await?;
             }
             _ => listings.count = Some(walk.clone().size().await?),
         }

@@ -43,6 +43,9 @@ const STEPS_AT_ONCE: usize = 1 << 18;
 /// The step count is checked after this many bytes of a key. With the longest pattern, they use about all steps before a yield.
 const PART_BYTES: usize = 4_096;
 
+/// A hold of a namespace, and all its keys.
+pub type HeldKeys = (Moment, Vec<Bytes>);
+
 /// The partitions and the namespace that a command lists.
 #[derive(Clone)]
 pub struct Walk {
@@ -135,7 +138,7 @@ impl Walk {
     }
 
     /// Holds the namespace for a write, and returns all its keys. Returns `None` if it is empty, or has no moments.
-    pub fn hold_all_keys(&self) -> LocalFuture<'_, Result<Option<(Moment, Vec<Bytes>)>, Reply>> {
+    pub fn hold_all_keys(&self) -> LocalFuture<'_, Result<Option<HeldKeys>, Reply>> {
         Box::pin(async {
             let Some(mut moment) = Moment::begin(self, b"").await? else { return Ok(None) };
             let query = KeyQuery { pattern: "*".into(), only: None };
@@ -277,7 +280,9 @@ pub(crate) fn keys(call: &Call<'_>) -> Decided {
         // The keys have the same bytes in both protocols.
         let mut encoded = Vec::new();
         Reply::put_array_header(&mut encoded, keys.len());
-        keys.into_iter().for_each(|key| Reply::Bulk(key).encode(Protocol::Resp2, &mut encoded));
+        for key in keys {
+            Reply::Bulk(key).encode(Protocol::Resp2, &mut encoded);
+        }
         Reply::Encoded(Bytes::from(encoded).into())
     })))
 }

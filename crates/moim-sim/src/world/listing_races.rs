@@ -111,7 +111,7 @@ impl World {
             if lister.is_readable() || has_failed || name + 1 == RENAMES {
                 match self.await_success(&lister)? {
                     Some(Reply::Array(keys)) if keys.len() == 1 => {
-                        self.count("listings of a moving key")
+                        self.count("listings of a moving key");
                     }
                     Some(other) => {
                         return Err((
@@ -144,7 +144,9 @@ impl World {
         let mut clients = Vec::new();
         for script in scripts {
             let client = self.connect_racer(random);
-            client.iter().for_each(|it| self.send_commands(it, &[&script]));
+            if let Some(client) = &client {
+                self.send_commands(client, &[script]);
+            }
             clients.push(client);
             self.run_until(random.between(0, 8 * self.plan.latency_us.1), |_| false);
         }

@@ -67,10 +67,10 @@ impl Node {
                 Replica::on_pinned((from, op), id, question, &mut self.state);
             }
             CutMessage::Moment(ends, question) => {
-                self.on_moment_question(from, (ends, id), question)
+                self.on_moment_question(from, (ends, id), question);
             }
             CutMessage::MomentAnswer(ends, answer) => {
-                self.moments.on_answer((ends, id), answer, &mut self.state)
+                self.moments.on_answer((ends, id), answer, &mut self.state);
             }
             CutMessage::Done(_) | CutMessage::Busy | CutMessage::Abstains => {
                 self.on_cut_answer(from, id, &message);
