@@ -23,7 +23,7 @@ const ROUTER_SETTINGS: Settings = Settings {
     output_bytes_max: 64 << 20,
     buffers_bytes_max: 64 << 20,
     dbsize_keys_max: 1_000_000,
-    transaction_bytes_max: 16 << 20,
+    transaction_bytes_max: 64 << 20,
     loaded_bytes_max: KEPT_BYTES_MAX,
     long_timeout_ms: 10_000,
 };

@@ -93,8 +93,8 @@ pub use flag::Flag;
 pub use key_places::{KeyPlaces, MoreKeys};
 pub use keys::{
     Collections, Edit, Fullness, Hash, Held, KEYS_MAX, KeySet, KeyType, Keys, List, NewValue,
-    Preview, Refusal, Rules, Set, SortedSet, Value, View, WRITTEN_BYTES_MAX, WRITTEN_ELEMENTS_MAX,
-    Want,
+    Preview, Refusal, Rules, SMALL_KEYS_MAX, Set, SizeLimits, SortedSet, Value, View,
+    WRITTEN_BYTES_MAX, Want,
 };
 pub use keyspace::{KeyQuery, Listings, ScanListing, check_flush};
 pub use moim_core::object::stream::Stream;

@@ -11,7 +11,7 @@ use moim_core::codec::{DecodeError, Put as _, Reader};
 
 use crate::program::keys_of;
 use crate::table::Command;
-use crate::{Arguments, Flag, KEYS_MAX, Keys, OwnedArguments};
+use crate::{Arguments, Flag, Keys, OwnedArguments, SMALL_KEYS_MAX};
 
 /// Identifies a command of a client that has enabled tracking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ impl Trace {
     /// Records a command that a script runs.
     pub(crate) fn note_command<F>(&mut self, command: &Command<F>, arguments: Arguments<'_>) {
         let is_wanted = self.caller.is_some_and(|it| it.wants_reads);
-        if is_wanted && command.has(Flag::READONLY) && self.reads.len() <= KEYS_MAX {
+        if is_wanted && command.has(Flag::READONLY) && self.reads.len() <= SMALL_KEYS_MAX {
             self.reads.extend(command.key_places(arguments).map(|at| arguments.bytes(at)));
         }
     }

@@ -96,28 +96,6 @@ fn a_script_discovers_thousands_of_keys() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn a_bulk_load_in_a_transaction_is_divided_unless_it_has_one_slot() -> Result<()> {
-    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
-    let mut client = cluster.redis(1)?;
-    for (tag, error) in [("", None), ("{one}", Some("TOOLARGE"))] {
-        client.expect(&["MULTI"])?;
-        for list in 0..33 {
-            let key = format!("{tag}{list}");
-            client.send(&command(&[vec!["RPUSH", &key], vec!["x"; 4_000]].concat()))?;
-            client.receive()?;
-        }
-        let reply = client.call(&["EXEC"])?;
-        ensure!(reply.error_code() == error, "{reply}");
-        ensure!(
-            error.is_some() || reply == Reply::Array(vec![Reply::Integer(4_000); 33]),
-            "{reply}"
-        );
-    }
-    Ok(())
-}
-
-#[test]
-#[ignore = "long"]
 fn later_calls_do_not_overtake_the_first_script_that_leaves_its_slot() -> Result<()> {
     let cluster = Cluster::start_with(1, Server::long_timeouts)?;
     let mut client = cluster.redis(1)?;

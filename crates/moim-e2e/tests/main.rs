@@ -45,6 +45,7 @@ mod identity;
 mod import;
 mod large_cluster;
 mod large_collections;
+mod large_steps;
 mod large_values;
 mod larger_than_memory;
 mod lifetimes;

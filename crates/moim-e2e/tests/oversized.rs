@@ -1,8 +1,8 @@
 //! Transactions and commands across slots that are too large for one step.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use moim_e2e::redis::command;
-use moim_e2e::{Cluster, Connection, Reply, Server, step, wait_until};
+use moim_e2e::{Cluster, Connection, Reply, step, wait_until};
 
 /// Sends all lines in one write, and returns their replies.
 fn pipeline(client: &mut Connection, lines: &[impl AsRef<str>]) -> Result<Vec<Reply>> {
@@ -27,69 +27,53 @@ fn queue(client: &mut Connection, lines: &[String]) -> Result<()> {
     pipeline(client, lines).map(drop)
 }
 
-fn ensure_all_ran(reply: &Reply, commands: usize) -> Result<()> {
-    let Reply::Array(replies) = reply else { bail!("EXEC returned {reply}") };
-    let error = replies.iter().find_map(Reply::error);
-    ensure!(replies.len() == commands + 1 && error.is_none(), "{error:?}");
-    Ok(())
-}
-
-/// Release 3 passes this scenario too.
-#[test]
-#[ignore = "long"]
-fn a_watched_transaction_above_each_limit_is_divided() -> Result<()> {
-    let cluster = Cluster::start_with(1, |server| {
+/// A server with the lowest limits.
+fn start_small() -> Result<Cluster> {
+    Cluster::start_with(1, |server| {
         server.long_timeouts();
         server.set("node.memory_bytes", 256 << 20);
-    })?;
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn a_transaction_above_each_limit_is_refused_without_a_change() -> Result<()> {
+    let cluster = start_small()?;
     let mut client = cluster.redis(1)?;
     let each = |count, line: &str| -> Vec<String> {
         (0..count).map(|at: usize| line.replace('#', &at.to_string())).collect()
     };
-    let keys = each(22_000, "{tag}#").join(" ").replace("tag", "#");
+    let keys = each(25_000, "{tag}#").join(" ").replace("tag", "#");
     for (limit, lines) in [
-        ("elements", each(33, &format!("RPUSH list#{}", " x".repeat(4_000)))),
-        ("listings", [each(1, "INCR other"), each(101, "KEYS none#*")].concat()),
-        ("written bytes", each(140, "SETRANGE string# 1000000 x")),
-        ("values", each(140, "GETRANGE string# 0 0")),
+        ("elements", each(40, &format!("RPUSH list#{}", " x".repeat(4_000)))),
+        ("elements", each(40, &format!("RPUSH {{one}}#{}", " x".repeat(4_000)))),
+        ("bytes", each(70, "SETRANGE string# 1000000 x")),
         ("keys", each(3, &format!("EXISTS {keys}"))),
     ] {
-        step!("the limit on {limit}");
-        check(&mut client, &[("WATCH version", "OK"), ("SET version 0", "OK")])?;
-        queue(&mut client, &lines)?;
-        check(&mut client, &[("EXEC", "(nil)"), ("WATCH version", "OK")])?;
-        queue(&mut client, &lines)?;
-        ensure_all_ran(&client.call(&["EXEC"])?, lines.len())?;
-        check(&mut client, &[("GET version", "\"1\""), ("LLEN list32", "4000")])?;
+        for first in ["PING", "WATCH version"] {
+            step!("the limit on {limit}, after {first}");
+            pipeline(&mut client, &[first])?;
+            queue(&mut client, &lines)?;
+            let reply = client.call(&["EXEC"])?;
+            let has = |text: &str| reply.error().is_some_and(|it| it.contains(text));
+            ensure!(has("TOOLARGE") && has(limit) && has("without MULTI"), "{reply:.300}");
+            check(&mut client, &[("DBSIZE", "0")])?;
+        }
     }
-    ensure!(cluster.metric(1, "moim_redis_watches_across_slots_total")? < 1.0);
     Ok(())
 }
 
 #[test]
 #[ignore = "long"]
-fn a_divided_transaction_keeps_its_database_and_its_place_in_the_pipeline() -> Result<()> {
-    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+fn a_transaction_does_not_delete_the_source_of_a_rejected_copy() -> Result<()> {
+    let cluster = start_small()?;
     let mut client = cluster.redis(1)?;
-    let writes: Vec<_> = (0..52).map(|at| format!("SETRANGE s{at} 1000000 x")).collect();
-    queue(&mut client, &writes)?;
-    let replies = pipeline(&mut client, &["EXEC", "RENAME s51 last", "SELECT 1", "EXISTS s0"])?;
-    ensure_all_ran(&replies[0], writes.len())?;
-    ensure!(replies[1].is_ok() && replies[3] == Reply::Integer(0), "{:?}", &replies[1..]);
-    check(&mut client, &[("SELECT 0", "OK"), ("GET version", "\"1\""), ("STRLEN last", "1000001")])
-}
-
-#[test]
-#[ignore = "long"]
-fn a_divided_transaction_does_not_delete_the_source_of_a_rejected_copy() -> Result<()> {
-    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
-    let mut client = cluster.redis(1)?;
-    for first in (0..140_000).step_by(10_000) {
+    for first in (0..160_000).step_by(10_000) {
         let members: Vec<_> = (first..first + 10_000).map(|it: u32| it.to_string()).collect();
         check(&mut client, &[(&format!("SADD today {}", members.join(" ")), "10000")])?;
     }
     pipeline(&mut client, &["MULTI", "SUNIONSTORE archive today", "DEL today", "EXEC"])?;
-    check(&mut client, &[("SCARD archive", "0"), ("SCARD today", "140000")])
+    check(&mut client, &[("SCARD archive", "0"), ("SCARD today", "160000")])
 }
 
 /// Database 1 is consistent.

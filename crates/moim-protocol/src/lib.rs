@@ -19,7 +19,7 @@
 //! | `pubsub` | channels and subscriptions |
 //! | `tracking` | changed keys, for client-side caching |
 //! | `request` | a client's request |
-//! | `update` | the conditional write of `MOVE` |
+//! | `update` | the conditional write that version 0.7.0 sends for `MOVE` |
 //! | `outcome` | the result of a request |
 //! | `status` | snapshots of the node's state |
 //! | `route` | the choice of the protocol that serves a request |

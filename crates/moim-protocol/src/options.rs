@@ -1,10 +1,15 @@
 //! The limits and timeouts of a node, each with its unit and its relation to the other settings.
 
+use crate::membership::FeatureLevel;
 use crate::mutations::{Bugs, Mutation, ProtocolRule};
+use moim_commands::{SMALL_KEYS_MAX, SizeLimits};
 
 /// The maximum size of the strings and small collections that one step keeps in memory. For further keys, it only records
 /// that they exist. A node with little memory has a lower limit.
 pub const KEPT_BYTES_MAX: u64 = 128 << 20;
+
+/// The *long timeout* is this many times the request timeout.
+pub const LONG_TIMEOUTS: u32 = 10;
 
 /// The settings of a node. The defaults suit a single data centre, and the simulator uses them too.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -213,6 +218,21 @@ impl Options {
     /// The memory for the latest entries of all consistent groups.
     pub fn log_bytes(&self) -> u64 {
         self.log_bytes_max.unwrap_or(self.cache_bytes / 4)
+    }
+
+    /// The most keys and elements of a program across slots.
+    pub fn size_limits(&self) -> SizeLimits {
+        SizeLimits::of_memory(self.step_bytes_max)
+    }
+
+    /// The same for a program that is sent to its group's leader as a whole.
+    pub fn slot_limits(&self, level: FeatureLevel) -> SizeLimits {
+        let limits = self.size_limits();
+        if level < FeatureLevel::SEVEN {
+            SizeLimits { keys: SMALL_KEYS_MAX, ..limits }
+        } else {
+            limits
+        }
     }
 
     /// The most memory that the strings and small collections of one step may take.

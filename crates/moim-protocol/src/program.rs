@@ -9,6 +9,7 @@ use moim_core::object::Context;
 use moim_core::ring::{SLOTS, Slot};
 
 use crate::found::Found;
+use crate::route::Size;
 
 /// From this number on, the keys of a program that only reads share one allocation.
 const SHARING_KEYS_MIN: usize = 8;
@@ -19,17 +20,16 @@ pub const GROUP_KEYS_MAX: usize = 16_384;
 /// The same for the bytes of its commands.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
 
-/// `MSET` and its relatives are atomic on this many slots with any memory budget.
-pub const ATOMIC_SLOTS_MAX: usize = 1_024;
+/// An `MSET`, `DEL` or `UNLINK` on more slots than this is a *bulk command*.
+pub const BULK_SLOTS: usize = 1_024;
 
-/// Whether keys are in more than [`ATOMIC_SLOTS_MAX`] slots.
-pub fn has_many_slots<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
+fn has_many_slots<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
     let mut is_used = vec![false; SLOTS.into()];
     let mut slots = 0;
     keys.any(|key| {
         let was_used = std::mem::replace(&mut is_used[usize::from(Slot::of_key(key).get())], true);
         slots += usize::from(!was_used);
-        slots > ATOMIC_SLOTS_MAX
+        slots > BULK_SLOTS
     })
 }
 
@@ -75,23 +75,18 @@ impl Program {
             && slots.next().is_some_and(|first| slots.any(|it| it != first))
     }
 
-    /// Whether the program is one `MSET`, `DEL` or `UNLINK` on more than [`ATOMIC_SLOTS_MAX`] slots.
+    /// Whether the program is one `MSET`, `DEL` or `UNLINK` on more than [`BULK_SLOTS`] slots.
     pub fn is_bulk(&self) -> bool {
         let [command] = &self.code.commands[..] else { return false };
-        self.keys.len() > ATOMIC_SLOTS_MAX
+        self.keys.len() > BULK_SLOTS
             && !self.code.is_transaction
             && ["mset", "del", "unlink"].iter().any(|name| command.borrow().is(0, name))
             && has_many_slots(self.keys.iter().map(|key| &**key))
     }
 
-    /// Whether the program is a transaction that only overwrites, like an `MSET` that is too large
-    /// for one step of a group. Libraries such as redis-py wrap every pipeline in a transaction.
-    pub fn is_bulk_transaction(&self) -> bool {
-        self.keys.len() > GROUP_KEYS_MAX
-            && self.code.is_transaction
-            && self.access == Access::Overwrite
-            && self.code.weight() as u64 <= moim_commands::WRITTEN_BYTES_MAX / 2
-            && has_many_slots(self.keys.iter().map(|key| &**key))
+    /// Whether the program is too large for one step of a group, unless it has only one slot.
+    pub fn is_large(&self) -> bool {
+        !Size { keys: self.keys.len(), bytes: self.code.weight() }.fits_group()
     }
 
     /// A program on the keys that its commands name and the keys that are watched.

@@ -1,11 +1,12 @@
 //! The settings of the Redis ports.
 
 use moim_protocol::namespace::PAIR_BYTES_MAX;
+use moim_protocol::options::LONG_TIMEOUTS;
 use moim_runtime::config::{Config, DurabilityKind, Memory, PipelineOrder, PlainPortMode};
 use moim_runtime::identity::PasswordDigest;
 
-/// The long timeout is this many times `node.request_timeout_ms`.
-const LONG_TIMEOUT_FACTOR: u32 = 10;
+/// A transaction may queue this many bytes with any memory budget.
+const TRANSACTION_BYTES_MIN: usize = 16 << 20;
 
 /// Commands in progress may take the limit for unsynced writes divided by this. A replica takes writes from several nodes, and
 /// must not reach its limit while a quorum needs it.
@@ -61,7 +62,7 @@ pub struct RespSettings {
     pub long_timeout_ms: u32,
     /// Which commands of one connection keep their order. Default: those within a slot.
     pub pipeline_order: PipelineOrder,
-    /// Bytes of commands queued by one `MULTI`. Default 16 MiB.
+    /// Bytes of commands queued by one `MULTI`. It is `query_bytes_max`, but at least 16 MiB.
     pub transaction_bytes_max: usize,
     /// The most expiring keys that `DBSIZE` lists on one node. Default 1,000,000.
     pub dbsize_keys_max: u64,
@@ -141,7 +142,7 @@ impl Default for RespSettings {
             pipeline_order: PipelineOrder::Update,
             in_progress_bytes_max: 8 << 20,
             long_timeout_ms: 10_000,
-            transaction_bytes_max: 16 << 20,
+            transaction_bytes_max: 64 << 20,
             dbsize_keys_max: 1_000_000,
             loaded_bytes_max: moim_protocol::options::KEPT_BYTES_MAX,
             idle_timeout_ms: 0,
@@ -188,8 +189,10 @@ impl From<&Config> for RespSettings {
             buffers_bytes_max: size(memory.clients_bytes),
             loaded_bytes_max: defaults.loaded_bytes_max.min(memory.total_bytes / 2),
             query_bytes_max: defaults.query_bytes_max.min(size(memory.clients_bytes)),
+            transaction_bytes_max: size(memory.clients_bytes)
+                .clamp(TRANSACTION_BYTES_MIN, defaults.transaction_bytes_max),
             in_progress_bytes_max: size(memory.unsynced_bytes / IN_PROGRESS_DIVISOR),
-            long_timeout_ms: node.options.request_timeout_ms.saturating_mul(LONG_TIMEOUT_FACTOR),
+            long_timeout_ms: node.options.request_timeout_ms.saturating_mul(LONG_TIMEOUTS),
             appendfsync: match node.durability {
                 DurabilityKind::Sync => "always",
                 DurabilityKind::Interval => "everysec",

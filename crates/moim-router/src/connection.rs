@@ -61,8 +61,6 @@ pub struct Routing {
     pub blocked: Cell<Blocked>,
     /// Whether the requests of the current command get the long timeout.
     pub has_long_timeout: Cell<bool>,
-    /// False if the connection repeats a command that was too large for a wide step.
-    pub(crate) has_wide_steps: bool,
     pub(crate) order: RefCell<Order<Queued>>,
     /// The programs that have their lanes but are not sent yet. It is `None` unless [`Connection::gather`] was called.
     pub(crate) gathered: RefCell<Option<Vec<(LaneId, Queued)>>>,
@@ -81,7 +79,6 @@ impl Routing {
             session: RefCell::default(),
             blocked: Cell::default(),
             has_long_timeout: Cell::default(),
-            has_wide_steps: true,
             order: RefCell::default(),
             gathered: RefCell::default(),
             joint_reads: RefCell::default(),

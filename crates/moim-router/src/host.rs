@@ -104,11 +104,6 @@ pub trait Host {
         Ref::filter_map(self.borrow_node(), NodeApi::record).ok()
     }
 
-    /// Whether commands across slots may use wide steps. Tests turn them off to run the routes of oversized commands.
-    fn allows_wide_steps(&self) -> bool {
-        true
-    }
-
     /// Whether the node serves.
     fn readiness(&self) -> Result<(), Failure> {
         self.borrow_node().readiness()

@@ -26,8 +26,8 @@
 //! | [`keyspace`] | commands about all keys |
 //! | [`consistent`] | the rules and commands of consistent namespaces |
 //! | `wide` | which programs may use keys of several slots, and the facts for their routes |
-//! | `oversized` | the second attempt of a program that is too large for one step |
-//! | `divided` | the routes across slots that take several requests and are not atomic |
+//! | `large_copy` | `RENAME` and `COPY` of a collection that is too large for one step |
+//! | `divided` | the routes of namespaces that give up atomicity across slots |
 //! | [`answer`], [`failure`] | turning outcomes into replies |
 //! | `sync` | a channel and a lock for futures on one thread |
 
@@ -47,11 +47,11 @@ mod generations;
 mod host;
 mod joint_reads;
 pub mod keyspace;
+mod large_copy;
 mod local_reads;
 pub mod many;
 mod node;
 mod order;
-mod oversized;
 mod program;
 mod reply_room;
 pub mod route;

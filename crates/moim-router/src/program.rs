@@ -26,7 +26,7 @@ use crate::keyspace::Walk;
 use crate::keyspace::lister::Lister;
 use crate::sync::oneshot;
 use crate::{
-    Connection, Job, LocalFuture, LocalNode, Role, Router, consistent, oversized, reply_room,
+    Connection, Job, LocalFuture, LocalNode, Role, Router, consistent, large_copy, reply_room,
     script,
 };
 
@@ -84,8 +84,6 @@ pub struct Plan {
     texts: Vec<(String, Bytes)>,
     /// Its named keys, while it is tried in the slot of only one of them.
     deferred: Vec<Bytes>,
-    /// Whether it runs in several steps if it is too large for one.
-    is_divisible: bool,
     /// Set if its reply may take only a part of the room for replies.
     reply_part: Option<reply_room::Part>,
 }
@@ -123,10 +121,11 @@ impl Plan {
         if connection.client.is_on_cluster_port() && program.has_script() {
             program.code.may_span = program.spans_slots();
         }
-        let template = Request { key: Bytes::new(), action: Action::Get, ..*template };
+        let timeout_ms = template.timeout_ms.map(|it| it.saturating_add(program.extra_time_ms()));
+        let template = Request { key: Bytes::new(), action: Action::Get, timeout_ms, ..*template };
         let reply_part = reply_room::share(connection, &mut program);
         let (texts, deferred) = (Vec::new(), Vec::new());
-        Self { template, program, texts, deferred, is_divisible: false, reply_part }
+        Self { template, program, texts, deferred, reply_part }
     }
 
     /// Adds the texts of its scripts. They are sent only if the owner asks for them.
@@ -162,10 +161,9 @@ impl Plan {
         self
     }
 
-    /// Lets the program run in several steps if it is too large for one (see [`oversized`]).
-    pub(crate) fn divisible(mut self) -> Self {
-        self.is_divisible = oversized::is_divisible(&self.program);
-        self
+    /// Rejects a program that names more keys than a step may use.
+    pub(crate) fn check_keys(&self, connection: &Connection) -> Result<(), Reply> {
+        connection.check_key_count(self.program.keys.len(), || self.program.spans_slots())
     }
 
     /// Whether the program is this command, outside a transaction.
@@ -176,7 +174,7 @@ impl Plan {
     /// Whether the outcome of its first attempt must go to [`Self::resume`].
     pub(crate) fn continues_after(&self, outcome: &Outcome) -> bool {
         outcome.needs_more()
-            || (self.is_divisible && outcome.exceeds_step())
+            || (self.program.code.is_copy() && outcome.exceeds_step())
             || self.exceeds_reply_limit(outcome)
     }
 
@@ -196,7 +194,7 @@ impl Plan {
         // The patterns of `SORT` can lead to other slots, as a script can.
         let is_sort =
             |it: &OwnedArguments| it.borrow().is(0, "sort") || it.borrow().is(0, "sort_ro");
-        if self.is_divisible
+        if self.program.code.is_copy()
             || self.reply_part.is_some()
             || self.program.has_script()
             || self.program.code.commands.iter().any(is_sort)
@@ -215,6 +213,9 @@ impl Plan {
 
     /// Runs the program and returns its reply.
     pub(crate) async fn run(self, connection: &Connection) -> Reply {
+        if let Err(error) = self.check_keys(connection) {
+            return error;
+        }
         let outcome = self.attempt(connection).await;
         self.resume(connection, outcome).await
     }
@@ -243,11 +244,10 @@ impl Plan {
     /// Continues from the outcome of an attempt until the program has its reply.
     pub(crate) async fn resume(mut self, connection: &Connection, outcome: Outcome) -> Reply {
         let reply = self.run_rounds(connection, outcome).await;
-        if !self.is_divisible || oversized::limit_of(&reply).is_none() {
+        if !self.program.code.is_copy() || limit_of(&reply).is_none() {
             return reply;
         }
-        self.program.code.reply_bytes_max = connection.router.settings.output_bytes_max;
-        oversized::run(connection, &self.template, self.program, reply).await
+        Box::pin(large_copy::run(connection, &self.template, self.program.code)).await
     }
 
     /// Sends the program again until it needs nothing more.
@@ -490,6 +490,11 @@ impl Plan {
     }
 }
 
+/// The limit that a command or a whole transaction has reached.
+pub(crate) fn limit_of(reply: &Reply) -> Option<StepLimit> {
+    reply.error_text().and_then(StepLimit::of)
+}
+
 fn too_many_rounds() -> Reply {
     Reply::error(format!(
         "{} {ROUNDS_MAX} listings, undeclared keys or commands about the server; nothing \
@@ -500,7 +505,9 @@ fn too_many_rounds() -> Reply {
 
 /// The rules of a namespace for a program that may use keys of any slot.
 pub(crate) fn rules_of(node: &LocalNode, namespace: NamespaceId) -> Rules {
-    let rules = |policy: &Namespace| Rules { slot: None, ..policy.rules(policy.slot_of(b"")) };
+    let limits = node.borrow_node().options().size_limits();
+    let rules =
+        |policy: &Namespace| Rules { slot: None, limits, ..policy.rules(policy.slot_of(b"")) };
     node.namespaces(|all| all.get(namespace).map(rules)).unwrap_or_default()
 }
 

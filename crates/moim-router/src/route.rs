@@ -8,7 +8,7 @@
 //! | a divided `MGET`, `MSET`, `DEL` or `EXISTS` | each key by itself (`many`) |
 //! | any other divided command | several requests in turn (`divided`) |
 //!
-//! [`moim_protocol::route::choose`] decides whether a command is divided.
+//! [`moim_protocol::route::choose`] decides whether a command is divided. Its size never does.
 //!
 //! In a consistent namespace only `GET` and `SET` without options keep their paths. `consistent` routes the rest.
 
@@ -16,7 +16,10 @@ use moim_commands::behaviour::{Lock, Together};
 use moim_commands::events::Class;
 use moim_commands::expiry::Unit;
 use moim_commands::strings::Options;
-use moim_commands::{Arguments, Flag, MoreKeys, OwnedArguments, Reply, sort, wrong_arity};
+use moim_commands::table::Group;
+use moim_commands::{
+    Arguments, Flag, MoreKeys, OwnedArguments, Reply, SizeLimits, sort, wrong_arity,
+};
 use moim_protocol::Request;
 use moim_protocol::api::{Action, Expiry, Failure};
 use moim_protocol::pubsub::Publication;
@@ -109,12 +112,13 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
         .chain(pattern_keys.iter().map(Vec::as_slice))
         .all(|key| connection.lane_of(template.namespace, key) == lane);
     let has_several_keys = count > 1 || !is_one_slot;
-    let division = if has_several_keys {
-        wide::division_of(call, &template, count, is_one_slot)
-    } else {
-        None
-    };
+    let division =
+        if has_several_keys { wide::division_of(call, &template, is_one_slot) } else { None };
     let is_per_key = command.has(Flag::PER_KEY);
+    if !is_per_key || division.is_none() {
+        connection.check_key_count(count, || !is_one_slot)?;
+        check_elements(connection, added_elements(command, arguments))?;
+    }
     // Every port accepts several slots for `MGET`, `MSET` and their relatives.
     if !is_one_slot
         && count > 0
@@ -125,12 +129,9 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
         // The order of the connection knows only the slots of named keys.
         let role =
             if pattern_keys.is_empty() { role_of(command, arguments) } else { Role::Ordered };
-        return Ok(Route::One(plan.spanning().divisible().into_job(role)));
+        return Ok(Route::One(plan.spanning().into_job(role)));
     }
-    // A consistent namespace rejects the other commands instead.
-    if let Some(reason) = division
-        && (is_per_key || !is_consistent)
-    {
+    if let Some(reason) = division {
         connection.count_divided(reason);
     }
     if is_consistent && count > 0 {
@@ -146,6 +147,33 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
     Ok(Route::One(program_job(connection, &template, command, OwnedArguments::copy(arguments))))
 }
 
+/// Estimates from its arguments how many elements a command adds to a collection.
+pub(crate) fn added_elements(command: &Command, arguments: Arguments<'_>) -> u64 {
+    let words = arguments.len().saturating_sub(2) as u64;
+    match command.group {
+        _ if !command.has(Flag::DENYOOM)
+            || command.keys.1 != 1
+            || command.has(Flag::MOVABLEKEYS) =>
+        {
+            0
+        }
+        Group::List | Group::Set => words,
+        Group::Hash | Group::SortedSet => words / 2,
+        Group::Geo => words / 3,
+        Group::Stream => 1,
+        _ => 0,
+    }
+}
+
+/// Rejects a write of too many elements before any server works on it.
+#[inline]
+pub(crate) fn check_elements(connection: &Connection, elements: u64) -> Result<(), Reply> {
+    if elements <= SizeLimits::SMALL.elements {
+        return Ok(());
+    }
+    connection.size_limits().check_elements(elements)
+}
+
 /// The read for a command.
 fn read_of(command: &Command) -> Action {
     if command.behaviour.peeks { Action::Peek } else { Action::Get }
@@ -159,7 +187,7 @@ pub(crate) fn program_job(
     arguments: OwnedArguments,
 ) -> Job {
     let role = role_of(command, arguments.borrow());
-    let job = Plan::command(connection, template, arguments).divisible().into_job(role);
+    let job = Plan::command(connection, template, arguments).into_job(role);
     if returns_values(command) { Job { shape: Shape::Values, ..job } } else { job }
 }
 

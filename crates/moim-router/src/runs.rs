@@ -91,8 +91,7 @@ impl Connection {
                 && !policy.is_consistent()
                 && !request.w.is_some_and(|level| configured.is_weak(level))
         };
-        node.allows_wide_steps()
-            && node.namespaces(|all| all.get(request.namespace).is_some_and(has_runs))
+        node.namespaces(|all| all.get(request.namespace).is_some_and(has_runs))
             && request.action.programs().iter().all(|program| program.code.may_span)
     }
 

@@ -26,7 +26,7 @@ pub type Command = moim_commands::table::Command<Handler>;
 
 #[rustfmt::skip]
 const OWN: &[moim_commands::table::Command<Function>] = commands! {
-    "move" 3 [WRITE FAST] (1 1 1 [RW access update]) Generic "1.0.0" moves::move_away, "Moves a key to another namespace, unless it already exists there.";
+    "move" 3 [WRITE FAST] (1 1 1 [RW access update]) Generic "1.0.0" moves::refuse_move, "Returns an error, because no step can write two namespaces.";
     "select" 2 [LOADING STALE FAST] (0 0 0) Connection "1.0.0" session::select, "Selects a namespace by its number or name.";
     "multi" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY IN_MULTI] (0 0 0) Transactions "1.2.0" transaction::multi, "Starts a transaction.";
     "exec" 1 [NOSCRIPT LOADING STALE IN_MULTI SKIP_SLOWLOG] (0 0 0) Transactions "1.2.0" transaction::exec, "Executes the queued commands atomically.";

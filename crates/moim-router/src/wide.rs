@@ -3,33 +3,25 @@
 //! wide step.
 
 use moim_commands::program::keys_of;
-use moim_commands::{Arguments, Flag, KEYS_MAX};
+use moim_commands::{Arguments, Flag, Reply, SMALL_KEYS_MAX, SizeLimits};
 use moim_core::NamespaceId;
 use moim_core::ring::Slot;
 use moim_protocol::api::{Action, Request};
 use moim_protocol::namespace::Namespace;
-use moim_protocol::program::{ATOMIC_SLOTS_MAX, Program, has_many_slots};
+use moim_protocol::program::Program;
 use moim_protocol::route::{
-    Command, Facts, Kind, Reason, Refusal, Replication, Route, Size, Spread, Voting, choose,
+    Command, Facts, Kind, Reason, Replication, Route, Spread, Voting, choose,
 };
 
 use crate::order::LaneId;
 use crate::{Call, Connection, Job};
 
-/// The memory that a step needs for a key, apart from its name and value.
-const STEP_BYTES_PER_KEY: u64 = 2_048;
-
 impl Connection {
     /// Whether this connection's programs may use any keys of a namespace that has several slots.
     pub(crate) fn may_span(&self, namespace: NamespaceId) -> bool {
         let node = &self.router.node;
-        self.allows_wide_steps()
-            && node.namespaces(|all| all.get(namespace).is_some_and(Namespace::has_wide_steps))
+        node.namespaces(|all| all.get(namespace).is_some_and(Namespace::has_wide_steps))
             && !(self.client.is_on_cluster_port() && node.is_consistent(namespace))
-    }
-
-    fn allows_wide_steps(&self) -> bool {
-        self.has_wide_steps && self.router.node.allows_wide_steps()
     }
 
     /// The facts about a small request across slots, or `None` if its namespace does not exist.
@@ -71,7 +63,6 @@ impl Connection {
         let copies = facts.replication.copies.min(u8::try_from(servers).unwrap_or(u8::MAX));
         facts.replication.copies = copies.max(1);
         facts.is_one_server = servers == 1;
-        facts.is_ring_changing = record.next.is_some();
         let has_one_group = if facts.voting() == Voting::Regional {
             let node = self.router.node.borrow_node();
             let local = record.members.iter().filter(|it| it.member.dc == node.info().member.dc);
@@ -79,7 +70,7 @@ impl Connection {
         } else {
             record.members.len() == usize::from(copies)
         };
-        if has_one_group && !facts.is_ring_changing {
+        if has_one_group && record.next.is_none() {
             facts.spread = Spread::OnlyGroup;
         }
     }
@@ -89,10 +80,24 @@ impl Connection {
         self.router.node.borrow_node().routes().add(Route::Divided(reason), 1);
     }
 
-    /// The most keys of many slots that a command which can be divided takes in one step.
-    pub(crate) fn atomic_keys_max(&self) -> usize {
-        let keys = self.router.node.borrow_node().options().step_bytes_max / STEP_BYTES_PER_KEY;
-        usize::try_from(keys).unwrap_or(KEYS_MAX).clamp(ATOMIC_SLOTS_MAX, KEYS_MAX)
+    /// The most keys and elements of a program across slots.
+    pub(crate) fn size_limits(&self) -> SizeLimits {
+        self.router.node.borrow_node().options().size_limits()
+    }
+
+    /// Rejects more keys than one program may use.
+    #[inline]
+    pub(crate) fn check_key_count(
+        &self,
+        keys: usize,
+        spans_slots: impl FnOnce() -> bool,
+    ) -> Result<(), Reply> {
+        if keys <= SMALL_KEYS_MAX {
+            return Ok(());
+        }
+        let node = self.router.node.borrow_node();
+        let slot_limits = node.options().slot_limits(node.feature_level());
+        if spans_slots() { self.size_limits() } else { slot_limits }.check_keys(keys)
     }
 
     /// Whether a script may name these keys together. On the cluster port they must share a slot.
@@ -137,36 +142,19 @@ pub(crate) fn is_wide(action: &Action) -> bool {
 pub(crate) fn division_of(
     call: &Call<'_>,
     template: &Request,
-    keys: usize,
     is_one_slot: bool,
 ) -> Option<Reason> {
-    let Call { command, arguments, connection } = *call;
-    let is_per_key = command.has(Flag::PER_KEY);
+    let Call { command, connection, .. } = *call;
     let kind = if command.has(Flag::WRITE) { Kind::Update } else { Kind::Read };
-    let size = Size { keys, bytes: arguments.skip(1).map(<[u8]>::len).sum() };
-    let is_bulk = is_per_key
-        && !is_one_slot
-        && keys > ATOMIC_SLOTS_MAX
-        && has_many_slots(command.key_places(arguments).map(|at| call.get(at)));
-    let mut facts = call.policy(|policy| Facts {
-        largest: size,
-        total: size,
-        is_bulk,
+    let facts = call.policy(|policy| Facts {
+        spread: if is_one_slot { Spread::Slot } else { Spread::Unknown },
         command: Some(Command {
-            is_per_key,
+            is_per_key: command.has(Flag::PER_KEY),
             overwrites: command.has(Flag::OVERWRITES),
             prefers_key_by_key: policy.goes_key_by_key(),
             n: policy.n.total(),
-            keys_max: if is_bulk { connection.atomic_keys_max() } else { KEYS_MAX },
         }),
         ..connection.facts_of(policy, template, kind)
     })?;
-    if is_one_slot {
-        facts.spread = Spread::Slot;
-    } else if !connection.allows_wide_steps() {
-        facts.refusal = Some(Refusal::TooLarge);
-    } else if is_bulk {
-        connection.add_cluster(&mut facts);
-    }
     if let Route::Divided(reason) = choose(&facts) { Some(reason) } else { None }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Entry, Held, KEYS_MAX, Keys, Refusal, WRITTEN_BYTES_MAX};
+use super::{Entry, Held, Keys, Refusal, WRITTEN_BYTES_MAX};
 use crate::Reply;
 use crate::program::StepLimit;
 
@@ -65,13 +65,7 @@ impl Keys {
                 self.rules.name_bytes_max
             )));
         }
-        if self.run.keys > KEYS_MAX {
-            return Err(self.refuse_with(format!(
-                "{} {KEYS_MAX} keys, and this one uses more; nothing was changed. \
-                 Split it into smaller ones",
-                StepLimit::Keys
-            )));
-        }
+        self.run.limits.check_keys(self.run.keys).map_err(|it| self.refuse(Refusal::Other(it)))?;
         Ok(is_known)
     }
 
@@ -87,7 +81,7 @@ impl Keys {
         if bytes > WRITTEN_BYTES_MAX {
             return Err(self.refuse_with(format!(
                 "{} {WRITTEN_BYTES_MAX} bytes, and this one writes more; \
-                 nothing was changed. Split it into smaller ones",
+                 nothing was changed. Send smaller commands in a pipeline without MULTI",
                 StepLimit::WrittenBytes
             )));
         }

@@ -6,7 +6,6 @@
 use moim_core::object::{Contents, Kind};
 
 use super::{Collections, Hash, Held, KeyType, Keys, List, Refusal, Set, SortedSet, Want};
-use crate::program::StepLimit;
 use crate::{Expiry, Reply, wrong_type};
 
 /// The work of copying one element, in nanoseconds.
@@ -14,9 +13,6 @@ const COPY_NS: u64 = 100;
 
 /// The work of storing one new element, in nanoseconds.
 pub(super) const STORE_NS: u64 = 1_000;
-
-/// The most elements that one program may write. Its replicas must store them within the timeout of a request.
-pub const WRITTEN_ELEMENTS_MAX: u64 = 1 << 17;
 
 /// A collection as a command sees it: a [`Hash`](struct@Hash), [`Set`], [`SortedSet`], [`List`], or [`Contents`] of any type.
 pub trait View {
@@ -199,15 +195,7 @@ impl Keys {
     }
 
     pub(crate) fn check_written_elements(&mut self, elements: u64) -> Result<(), Reply> {
-        if elements <= WRITTEN_ELEMENTS_MAX {
-            return Ok(());
-        }
-        Err(self.refuse_with(format!(
-            "{} {WRITTEN_ELEMENTS_MAX} elements, and this one writes \
-             more; nothing was changed. Add or copy the elements in smaller batches. RENAME and COPY have no limit \
-             outside scripts and transactions",
-            StepLimit::WrittenElements
-        )))
+        self.run.limits.check_elements(elements).map_err(|it| self.refuse(Refusal::Other(it)))
     }
 
     fn check_collections(&mut self) -> Result<(), Reply> {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Entry, Held, KEYS_MAX, Keys};
+use super::{Entry, Held, Keys, SMALL_KEYS_MAX};
 use crate::Reply;
 
 /// A script that has used fewer loaded keys probably has no long loop, and gets no second run.
@@ -108,7 +108,7 @@ impl Keys {
                 models.insert(key.clone(), held.clone());
             }
         }
-        let room = KEYS_MAX.saturating_sub(self.entries.len() + self.run.unread.len());
+        let room = SMALL_KEYS_MAX.saturating_sub(self.entries.len() + self.run.unread.len());
         let keys_max = room.min(GUESSES_PER_KEY * known);
         copy.begin(self.now_ms());
         copy.run.guesses =

@@ -9,6 +9,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `types` | stored states, rules, edits and refusals |
+//! | `limits` | the limits that follow the memory budget |
 //! | `entries` | finding the entry of a key |
 //! | `access` | limits, unread keys and the undo log |
 //! | `generic`, `strings`, `collections` | reading and writing values of any type, strings, and collections |
@@ -31,6 +32,7 @@ mod full;
 mod generic;
 mod group;
 mod hash;
+mod limits;
 mod list;
 mod locked;
 mod look_ahead;
@@ -45,10 +47,11 @@ mod types;
 mod unfinished;
 
 pub(crate) use bitmaps::{Bits, PartWrite};
-pub use collections::{View, WRITTEN_ELEMENTS_MAX};
+pub use collections::View;
 pub use full::Fullness;
 pub use hash::Hash;
 pub(crate) use hash::ORDERED_FIELDS_MAX;
+pub use limits::{KEYS_MAX, SMALL_KEYS_MAX, SizeLimits};
 pub use list::List;
 pub use locked::KeySet;
 pub use look_ahead::Preview;
@@ -70,11 +73,8 @@ use crate::program::StepLimit;
 use crate::scan_order::ScanOrder;
 use crate::{Expiry, Reply, progress};
 
-/// The most keys that one program may use.
-pub const KEYS_MAX: usize = 65_536;
-
 /// The most bytes of keys and values that one program may write. They travel to each replica in one message.
-pub const WRITTEN_BYTES_MAX: u64 = 48 << 20;
+pub const WRITTEN_BYTES_MAX: u64 = 64 << 20;
 
 /// The most work that the commands of one program may do, in nanoseconds of a typical processor.
 const WORK_NS_MAX: u64 = 1_000_000_000;
@@ -152,6 +152,7 @@ struct Run {
     scans: Vec<ScanOrder>,
     /// The state of [`Keys::draw`].
     random: u64,
+    limits: SizeLimits,
     keys: usize,
     /// The bytes of the names of those keys.
     name_bytes: u64,
@@ -162,6 +163,8 @@ struct Run {
     /// The bytes of the strings that were made from blocks.
     joined_bytes: usize,
     work_ns: u64,
+    /// The work that the program may do beyond [`WORK_NS_MAX`], because it has many arguments.
+    extra_work_ns: u64,
     /// The work of removing elements, which has no limit.
     removal_ns: u64,
     script_ns: u64,
@@ -293,8 +296,8 @@ impl Keys {
             self.written_bytes =
                 self.written_bytes + self.run.written_bytes - self.run.rewritten_bytes;
         }
-        let has_room_for_keys =
-            self.run.keys <= KEYS_MAX && self.run.name_bytes <= self.rules.name_bytes_max;
+        let has_room_for_keys = self.run.keys <= self.run.limits.keys
+            && self.run.name_bytes <= self.rules.name_bytes_max;
         // A run that took unread keys for empty may have gone wrong for that reason alone.
         let unfinished = match self.run.refusal.take() {
             _ if !unread.is_empty() && has_room_for_keys => {
@@ -389,7 +392,7 @@ impl Keys {
     /// time grows with the size of a value.
     pub fn spend(&mut self, work_ns: u64) -> Result<(), Reply> {
         self.run.work_ns = self.run.work_ns.saturating_add(work_ns);
-        if self.run.work_ns <= WORK_NS_MAX {
+        if self.run.work_ns <= WORK_NS_MAX + self.run.extra_work_ns {
             progress::note(self.run.work_ns, work_ns);
             return Ok(());
         }

@@ -214,6 +214,8 @@ pub struct Rules {
     pub rewrites_members: bool,
     /// The most bytes of a key together with its string, or with one element of its collection.
     pub pair_bytes_max: u64,
+    /// The most keys and elements of one program.
+    pub limits: super::SizeLimits,
     /// The most bytes that the names of one program's keys may take together.
     pub name_bytes_max: u64,
     /// The most memory that the decoded elements of one unpaged collection may take, in bytes.
@@ -239,6 +241,7 @@ impl Default for Rules {
             ttl,
             refresh_slack_percent: 0,
             rewrites_members: false,
+            limits: super::SizeLimits::SMALL,
             name_bytes_max: 64 << 20,
             pair_bytes_max: 1 << 20,
             collection_bytes_max: u64::MAX,

@@ -178,10 +178,18 @@ impl Code {
         self.commands.iter().map(OwnedArguments::weight).sum()
     }
 
+    /// Whether the code is a `RENAME`, `RENAMENX` or `COPY` outside a transaction.
+    #[inline]
+    pub fn is_copy(&self) -> bool {
+        let is = |name: &&str| self.commands.first().is_some_and(|it| it.borrow().is(0, name));
+        !self.is_transaction && ["rename", "renamenx", "copy"].iter().any(is)
+    }
+
     /// Runs the commands between [`Keys::begin`] and [`Keys::end`]. The result is always [`ProgramResult::Done`], and
     /// counts only if [`Keys::end`] succeeds.
     pub fn run(&self, keys: &mut Keys, scripts: &mut dyn ScriptEngine) -> ProgramResult {
         keys.supply(self.listings.clone(), self.seed);
+        keys.limit_run(self);
         keys.set_wants_wake_up(self.wants_wake_up);
         keys.set_may_span(self.may_span);
         keys.trace.begin(self.caller);

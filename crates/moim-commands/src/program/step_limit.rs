@@ -38,7 +38,7 @@ pub enum StepLimit {
 }
 
 const PREFIXES: [(StepLimit, &str); 14] = [
-    (StepLimit::Keys, "ERR a script or transaction may use"),
+    (StepLimit::Keys, "TOOLARGE a command, script or transaction may use"),
     (StepLimit::Names, "TOOLARGE the names of these keys take more than"),
     (StepLimit::WrittenElements, "TOOLARGE a command, script or transaction may write"),
     (StepLimit::WrittenBytes, "TOOLARGE a script or transaction may write"),

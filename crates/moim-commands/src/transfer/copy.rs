@@ -14,8 +14,8 @@ use super::{Destination, KINDS, SavedPart, Unfinished, encode_part, malformed};
 use crate::program::Code;
 use crate::work::Work;
 use crate::{
-    Arguments, Contents, Edit, Held, Keys, Kind, NewValue, OwnedArguments, Reply,
-    WRITTEN_BYTES_MAX, WRITTEN_ELEMENTS_MAX, table,
+    Arguments, Contents, Edit, Held, Keys, Kind, NewValue, OwnedArguments, Reply, SizeLimits,
+    WRITTEN_BYTES_MAX, table,
 };
 
 const READ: &[u8] = b"moim.part";
@@ -150,8 +150,8 @@ impl StagedCopy {
         if staged.kind() == Kind::Hash {
             staged.remove(&placeholder(self.token));
         }
-        let fits =
-            staged.len() as u64 <= WRITTEN_ELEMENTS_MAX && staged.bytes() <= WRITTEN_BYTES_MAX;
+        let fits = staged.len() as u64 <= SizeLimits::SMALL.elements
+            && staged.bytes() <= WRITTEN_BYTES_MAX;
         let Some(mut contents) = staged.renamed().or_else(|| fits.then(|| staged.detached()))
         else {
             return Err(keys.refuse_with(

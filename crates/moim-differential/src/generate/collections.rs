@@ -16,7 +16,7 @@ pub(super) const FAMILY: Family = Family {
         "( GET <collection> | MGET <collection> <key> | STRLEN <collection> | INCR <collection> \
          | GETDEL <collection> | SET <collection> <value> ( NX | XX | GET | KEEPTTL ) )",
     ],
-    outside_scripts: &["MOVE <collection> <database>"],
+    outside_scripts: &["COPY <collection> <collection> DB <database>"],
     sequences: &[
         "DUMP <collection> ; RESTORE <key> <restore-lifetime> <other-dump> REPLACE",
         "( LMPOP 2 <list> LEFT | ZMPOP 2 <zset> MIN | BLMPOP 0.001 2 <list> LEFT | SINTERCARD 3 <set> LIMIT 1 \

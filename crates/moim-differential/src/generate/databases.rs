@@ -10,7 +10,6 @@ pub(super) const FAMILY: Family = Family {
     weight: 10,
     outside_scripts: &[
         "SELECT <selectable-database>",
-        "MOVE <key> <database>",
         "COPY <key> <key> ( REPLACE )? DB <database> ( REPLACE | DB <database> )?",
         "KEYS <pattern>",
         "KEYS <pattern>",

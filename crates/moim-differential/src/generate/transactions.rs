@@ -33,7 +33,11 @@ pub(super) fn add(draw: &mut Draw, steps: &mut Steps) {
         let mut commands = if draw.rng.bool() { watch(draw, steps) } else { Vec::new() };
         commands.push(Command::parse("MULTI"));
         for _ in 0..draw.rng.usize(0..6) {
-            commands.extend(if draw.one_in(20) { draw.expand(MISPLACED) } else { command(draw) });
+            commands.extend(if draw.one_in(20) {
+                draw.expand(MISPLACED)
+            } else {
+                in_one_database(draw)
+            });
         }
         if draw.features.has(super::large::FAMILY.name) && draw.one_in(100) {
             commands.extend(draw.expand("( INCR <many-keys> ; )# PING"));
@@ -51,6 +55,16 @@ pub(super) fn add(draw: &mut Draw, steps: &mut Steps) {
     });
 }
 
+/// Draws commands that stay in the connection's database. Moim refuses a transaction that uses several.
+fn in_one_database(draw: &mut Draw) -> Vec<Command> {
+    loop {
+        let commands = command(draw);
+        if !commands.iter().any(Command::reaches_another_database) {
+            return commands;
+        }
+    }
+}
+
 /// Adds `WATCH` and the commands after it. Returns those that are sent together with `MULTI`.
 fn watch(draw: &mut Draw, steps: &mut Steps) -> Vec<Command> {
     let mut commands = if draw.features.has(super::COLLECTIONS) && draw.rng.bool() {
@@ -65,7 +79,7 @@ fn watch(draw: &mut Draw, steps: &mut Steps) -> Vec<Command> {
     match draw.rng.usize(0..6) {
         0 => {}
         1 => steps.one_by_one(1, [draw.keyed_command()]),
-        2 => steps.one_by_one(0, command(draw)),
+        2 => steps.one_by_one(0, in_one_database(draw)),
         _ => steps.one_by_one(1, commands),
     }
     if draw.one_in(6) { draw.expand("( UNWATCH | WATCH <key> )") } else { Vec::new() }

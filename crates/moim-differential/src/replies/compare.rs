@@ -81,7 +81,6 @@ impl Comparison {
         }
         self.has_expired_keys |= command.sets_past_deadline();
         self.watches.observe(command, reference);
-        let is_watched = !self.watches.is_empty();
         if command.is("EXEC")
             && let Some(name) = self.watches.end(reference, subject)
         {
@@ -99,7 +98,7 @@ impl Comparison {
                 let difference =
                     self.compare(part, &part.calls, &expected[index], &found[index])?;
                 let may_run_later = command.is("EXEC") && index + 1 < parts.len();
-                let name = intended::runs_later(&difference, is_watched).filter(|_| may_run_later);
+                let name = intended::runs_later(&difference).filter(|_| may_run_later);
                 self.intended.extend(name);
                 name.is_none().then_some(difference)
             });

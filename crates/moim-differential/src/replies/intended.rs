@@ -21,7 +21,7 @@ enum Rule {
     /// Both servers do the same, but their replies differ.
     OtherReply(fn(&Command, reference: &Reply, subject: &Reply) -> bool),
     /// A command of a transaction runs after the commands that were queued behind it, so its reply may differ.
-    RunsLater(fn(&Command, is_watched: bool) -> bool),
+    RunsLater(fn(&Command) -> bool),
     /// The replies show that the servers have stored different data, so the case ends.
     OtherData(fn(&Command, reference: &Reply, subject: &Reply) -> bool),
     /// An earlier command may have caused Redis's error, so the case ends.
@@ -45,10 +45,6 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub(super) fn is_empty(&self) -> bool {
-        self.keys.is_empty()
-    }
-
     /// Takes note of a command and of Redis's reply to it.
     pub(super) fn observe(&mut self, command: &Command, reply: &Reply) {
         let succeeded = *reply == Reply::status("OK");
@@ -88,7 +84,7 @@ const INTENDED: &[Intended] = &[
         name: "a script cannot reach another database",
         section: ("reference/redis-commands.md", "Scripting"),
         rule: Rule::Rejection(|command, error| {
-            matches!(&command.calls[..], [call] if reaches_another_database(call))
+            matches!(&command.calls[..], [call] if call.reaches_another_database())
                 && error.contains("not allowed from script")
         }),
     },
@@ -133,16 +129,7 @@ const INTENDED: &[Intended] = &[
     Intended {
         name: "RANDOMKEY and OBJECT IDLETIME run after the step of a transaction",
         section: ("reference/redis-commands.md", "Transactions"),
-        rule: Rule::RunsLater(|command, _| {
-            command.is("RANDOMKEY") || command.is("OBJECT IDLETIME")
-        }),
-    },
-    Intended {
-        name: "KEYS and DBSIZE can run after the step that compares the watched keys",
-        section: ("scripts.md", "Transactions that are divided"),
-        rule: Rule::RunsLater(|command, is_watched| {
-            is_watched && (command.is("KEYS") || command.is("DBSIZE"))
-        }),
+        rule: Rule::RunsLater(|command| command.is("RANDOMKEY") || command.is("OBJECT IDLETIME")),
     },
     Intended {
         name: "SWAPDB needs equal settings",
@@ -297,11 +284,14 @@ fn sums_agree(command: &Command, reference: &[u8], subject: &[u8]) -> bool {
     (expected - found).abs() <= expected.abs().max(increment) * 1e-15 + 1.1e-17
 }
 
-fn reaches_another_database(command: &Command) -> bool {
-    let has_option =
-        || command.arguments.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"DB"));
-    ["SELECT", "MOVE", "FLUSHALL", "SWAPDB"].iter().any(|name| command.is(name))
-        || (command.is("COPY") && has_option())
+impl Command {
+    /// Whether it selects or uses another database than the connection's.
+    pub(crate) fn reaches_another_database(&self) -> bool {
+        let has_option =
+            || self.arguments.iter().skip(3).any(|word| word.eq_ignore_ascii_case(b"DB"));
+        ["SELECT", "FLUSHALL", "SWAPDB"].iter().any(|name| self.is(name))
+            || (self.is("COPY") && has_option())
+    }
 }
 
 /// Returns the name of the entry that allows Moim to reject this command.
@@ -333,9 +323,9 @@ pub(super) fn other_data(
 }
 
 /// Returns the name of the entry that allows this command to see the effects of later ones in its transaction.
-pub(super) fn runs_later(difference: &Difference, is_watched: bool) -> Option<&'static str> {
+pub(super) fn runs_later(difference: &Difference) -> Option<&'static str> {
     let Difference { command, reference, subject, .. } = difference;
-    let applies = |entry: &&Intended| matches!(entry.rule, Rule::RunsLater(rule) if rule(command, is_watched));
+    let applies = |entry: &&Intended| matches!(entry.rule, Rule::RunsLater(rule) if rule(command));
     let has_error = reference.as_error().is_some() || subject.as_error().is_some();
     INTENDED.iter().find(applies).filter(|_| !has_error).map(|entry| entry.name)
 }

@@ -93,7 +93,7 @@ fn no_command_of_a_client_library_fails_in_a_rolling_upgrade() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
+fn both_versions_found_a_cluster_join_it_and_copy_keys() -> Result<()> {
     let (old, new) = programs()?;
     let cluster = Cluster::new(3)?;
     cluster.configure_all(|server| {
@@ -102,11 +102,11 @@ fn both_versions_found_a_cluster_join_it_and_move_keys() -> Result<()> {
     });
     cluster.start_founders()?;
     ensure_level(&cluster, BASE_LEVEL)?;
-    // Each version must run the requests that the other one sends for `MOVE`.
+    // Each version must run the requests that the other one sends for `COPY … DB`.
     for (number, server) in [1, 2].into_iter().cycle().take(40).enumerate() {
         let key = format!("key-{number}");
         cluster.call(server, &["SET", &key, "value", "EX", "86400"])?;
-        ensure!(cluster.call(server, &["MOVE", &key, "1"])? == Reply::Integer(1));
+        ensure!(cluster.call(server, &["COPY", &key, &key, "DB", "1"])? == Reply::Integer(1));
     }
     cluster.join(&[4, 5])?;
     let status = cluster.moim(&["upgrade", "status", "--json"])?.json()?;

@@ -26,6 +26,7 @@ impl Node {
                 let busy_ms = busy_ms.min(state.options.request_timeout_ms);
                 state.peers.excuse(from, state.now.mono_ms + u64::from(busy_ms));
             }
+            FenceMessage::LongWork(stall_ms) => state.on_long_work(stall_ms),
             FenceMessage::Late(message) => state.on_late_message(from, message),
             FenceMessage::Call(call) if call.to == state.own() => self.on_call(from, call),
             FenceMessage::Call(call) => self.pass_call_on(from, call),

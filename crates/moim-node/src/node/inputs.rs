@@ -12,7 +12,7 @@ use moim_protocol::stored::StoredObject;
 use moim_protocol::target::Asker;
 use moim_replication::anti_entropy::check_terms;
 use moim_replication::replica::{HintRequest, LoadResult, Replica, Work};
-use moim_state::node_state::{NOTHING, Task, Timer};
+use moim_state::node_state::{NOTHING, Task, Timer, long_work};
 use moim_state::overload::prefers_waiting;
 
 use super::Node;
@@ -22,9 +22,25 @@ const LOCAL_STEPS_MAX: u64 = 1 << 20;
 
 impl Node {
     pub(super) fn on_input(&mut self, input: Input) {
+        let Some(input) = self.unless_long_work(input) else { return };
         let Some(input) = self.unless_held_for_cut(input) else { return };
         let Some(input) = self.unless_held_for_moment(input) else { return };
         self.dispatch(input);
+    }
+
+    /// Keeps a large request back until its announcement has left. Other requests get more time after an announcement.
+    #[inline]
+    fn unless_long_work(&mut self, mut input: Input) -> Option<Input> {
+        if let Input::Request(_, request) = &mut input {
+            let state = &mut self.state;
+            if state.announces_long_work(long_work::stall_ms_of(request)) {
+                state.timers.set(state.now.mono_ms + 1, Timer::LongWork);
+                self.long_work.push(input);
+                return None;
+            }
+            state.allow_for_long_work(request);
+        }
+        Some(input)
     }
 
     /// Handles an input that no hold keeps back.

@@ -147,6 +147,8 @@ pub struct Node {
     moved_early: Vec<MemberInfo>,
     /// The inputs that wait while the time is in question.
     held: Option<Box<time::HeldInputs>>,
+    /// The large requests that wait until their announcement has left.
+    long_work: Vec<Input>,
     /// Whether this turn may have lost or found a peer.
     may_have_other_links: bool,
     announced: AnnouncedDigests,
@@ -192,6 +194,7 @@ impl Node {
             early: Vec::new(),
             moved_early: Vec::new(),
             held: None,
+            long_work: Vec::new(),
             may_have_other_links: false,
             announced: AnnouncedDigests::restore(boot.stored_founding.as_ref()),
             duplicate: None,

@@ -29,6 +29,9 @@ impl Node {
             Timer::Attempt(id) => self.coordinator.delivery_mut().on_attempt_timer(id, state),
             Timer::SlowAttempt(id) => self.coordinator.delivery_mut().on_slow_attempt(id, state),
             Timer::Probe(peer) => state.advance_probe(peer),
+            Timer::LongWork => {
+                std::mem::take(&mut self.long_work).into_iter().for_each(|it| self.take_input(it));
+            }
             Timer::Fence => self.fence.on_tick(state),
             Timer::Wide => self.coordinator.on_wide_tick(state),
             Timer::Groups => self.consensus.on_tick(state),

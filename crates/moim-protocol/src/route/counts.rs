@@ -7,7 +7,7 @@ use super::{Reason, Route};
 
 impl Route {
     /// Every route with each reason that it can have. The most frequent routes come first.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 15] = [
         Self::Plain,
         Self::Group,
         Self::Log,
@@ -23,7 +23,6 @@ impl Route {
         Self::Merging(Reason::Owners),
         Self::Divided(Reason::Namespace),
         Self::Divided(Reason::Level),
-        Self::Divided(Reason::Size),
     ];
 
     /// The value of the label `route`.

@@ -3,11 +3,8 @@
 use moim_core::quorum::Level;
 
 use super::{Reason, Replication, Voting};
-use crate::program::{ATOMIC_SLOTS_MAX, GROUP_BYTES_MAX, GROUP_KEYS_MAX};
+use crate::program::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 use crate::voting::needs_other_regions;
-
-/// The most keys of a step across groups that is still quick if it must lock each slot.
-const ACROSS_GROUPS_KEYS_MAX: usize = 4_096;
 
 /// The inputs of [`choose`](super::choose). A caller leaves a fact that it does not know as
 /// [`Facts::new`] sets it.
@@ -32,20 +29,14 @@ pub struct Facts {
     pub largest: Size,
     /// The size of all its programs.
     pub total: Size,
-    /// Whether it is one `MGET`, `MSET`, `DEL` or relative on more than [`ATOMIC_SLOTS_MAX`] slots.
+    /// Whether it is one program that gets a step of its own, with several parts for each group.
     pub is_bulk: bool,
-    /// Whether such a command is faster in a step that it shares with other requests.
-    pub prefers_shared_step: bool,
-    /// Whether it is one transaction that commits like such a command, but is never divided.
-    pub is_bulk_transaction: bool,
     /// Whether it completes a large `RENAME` or `COPY`.
     pub has_staged_copy: bool,
     /// The command, while the router has not yet made a program of it.
     pub command: Option<Command>,
     /// Whether the cluster has one server.
     pub is_one_server: bool,
-    /// Whether the router has seen a ring change in progress.
-    pub is_ring_changing: bool,
     /// Whether an owner of its keys should not get a part now.
     pub has_unfit_owner: bool,
     /// The latest refusal.
@@ -107,8 +98,6 @@ pub struct Command {
     pub prefers_key_by_key: bool,
     /// The namespace's `n`.
     pub n: u8,
-    /// The most keys for which a step has memory.
-    pub keys_max: usize,
 }
 
 /// Why an earlier route has failed. Each refusal also rules out the routes of those above it.
@@ -116,12 +105,12 @@ pub struct Command {
 pub enum Refusal {
     /// One step of a group could not run the request.
     Group(Reason),
+    /// Some keys of a large read keep changing, so it should lock only those.
+    HotKeys,
     /// A wide step without locks could not run it.
     NeedsLocks(Reason),
     /// A group has no majority, and the request may go on without one.
     NoMajority,
-    /// The node has rejected the program of a [`Command`] because of its size.
-    TooLarge,
 }
 
 impl Facts {
@@ -139,12 +128,9 @@ impl Facts {
             largest: Size::default(),
             total: Size::default(),
             is_bulk: false,
-            is_bulk_transaction: false,
-            prefers_shared_step: false,
             has_staged_copy: false,
             command: None,
             is_one_server: false,
-            is_ring_changing: false,
             has_unfit_owner: false,
             refusal: None,
         }
@@ -155,33 +141,6 @@ impl Facts {
     #[must_use]
     pub fn after(self, refusal: Refusal) -> Self {
         Self { refusal: Some(refusal), ..self }
-    }
-
-    /// Whether the request gets a step of its own, with several parts for each group.
-    pub fn needs_bulk_step(&self) -> bool {
-        self.is_bulk_transaction
-            || self.exceeds_locks()
-            || (self.is_bulk && !self.prefers_shared_step)
-    }
-
-    /// The most keys for which locking each slot is not much slower than separate requests.
-    pub fn locked_keys_max(&self) -> usize {
-        if !self.has_fenced_steps()
-            || self.replication.copies == 1
-            || self.is_ring_changing
-            || (self.w.is_some() && !self.fits_group_step())
-        {
-            ATOMIC_SLOTS_MAX
-        } else if self.spread == Spread::Groups {
-            ACROSS_GROUPS_KEYS_MAX
-        } else {
-            GROUP_KEYS_MAX
-        }
-    }
-
-    /// Whether a bulk command is divided if it cannot commit in parts.
-    pub fn exceeds_locks(&self) -> bool {
-        self.is_bulk && self.total.keys > self.locked_keys_max()
     }
 
     #[inline]

@@ -17,17 +17,11 @@ mod replication;
 #[cfg(test)]
 mod table;
 
-use moim_commands::{KEYS_MAX, WRITTEN_BYTES_MAX};
-
 pub use self::counts::RouteCounts;
 pub use self::facts::{Command, Facts, Kind, Refusal, Size, Spread};
 pub use self::replication::{REGION_COPIES_MIN, Replication};
 use crate::namespace::Conflict;
-use crate::program::GROUP_BYTES_MAX;
 pub use crate::voting::Voting;
-
-/// The most keys of an atomic read on very many slots. Single reads are much cheaper.
-const READ_KEYS_MAX: usize = 8_192;
 
 /// The protocol that serves a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +47,7 @@ pub enum Route {
 /// Why a request takes a slower or weaker route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// The namespace's policy, or the use of several namespaces.
+    /// The namespace's policy, or a copy to another namespace.
     Namespace,
     /// The read or write level.
     Level,
@@ -101,11 +95,10 @@ fn across_slots(facts: &Facts) -> Route {
         return Route::Group;
     }
     let Some(reason) = reason_to_lock(facts) else {
-        return if facts.kind == Kind::Read { Route::Reread } else { Route::Parts };
+        let rereads = facts.kind == Kind::Read && facts.refusal != Some(Refusal::HotKeys);
+        return if rereads { Route::Reread } else { Route::Parts };
     };
-    if facts.exceeds_locks() {
-        Route::Divided(Reason::Size)
-    } else if facts.refusal == Some(Refusal::NoMajority) {
+    if facts.refusal == Some(Refusal::NoMajority) {
         Route::Merging(Reason::Owners)
     } else if facts.is_consistent || facts.has_fenced_steps() || facts.replication.copies == 1 {
         Route::Locks(reason)
@@ -119,9 +112,9 @@ fn reason_to_lock(facts: &Facts) -> Option<Reason> {
     let refused = match facts.refusal {
         Some(Refusal::NeedsLocks(reason)) => Some(reason),
         Some(Refusal::NoMajority) => Some(Reason::Owners),
-        Some(Refusal::Group(_) | Refusal::TooLarge) | None => None,
+        Some(Refusal::Group(_) | Refusal::HotKeys) | None => None,
     };
-    if facts.kind == Kind::Read {
+    if facts.kind == Kind::Read && facts.refusal != Some(Refusal::HotKeys) {
         return refused;
     }
     // Only its owner can abort the part of a single copy. If that server were lost, the other parts
@@ -132,38 +125,30 @@ fn reason_to_lock(facts: &Facts) -> Option<Reason> {
     if !facts.levels_allow_parts() {
         return Some(Reason::Level);
     }
-    if !facts.needs_bulk_step() {
-        if facts.has_staged_copy || !facts.total.fits_group() {
-            return Some(Reason::Size);
-        }
-        // The only group would refuse a part for the same reason as the step.
-        if let (Spread::OnlyGroup, Some(Refusal::Group(reason))) = (facts.spread, facts.refusal) {
-            return Some(if facts.fits_group_step() { reason } else { Reason::Level });
-        }
+    if facts.has_staged_copy {
+        return Some(Reason::Size);
+    }
+    // The only group would refuse a part for the same reason as the step.
+    if let (Spread::OnlyGroup, Some(Refusal::Group(reason))) = (facts.spread, facts.refusal)
+        && !facts.is_bulk
+    {
+        return Some(if facts.fits_group_step() { reason } else { Reason::Level });
     }
     if facts.has_unfit_owner { Some(Reason::Owners) } else { refused }
 }
 
 /// Why the router must not send a command as one program.
 fn reason_to_divide(facts: &Facts, command: &Command) -> Option<Reason> {
-    let Size { keys, bytes } = facts.total;
     let has_siblings = facts.replication.conflict == Conflict::Siblings;
-    let has_too_many_bytes = bytes as u64 > WRITTEN_BYTES_MAX / 2;
     if facts.spread == Spread::Slot {
         // `MSET` adds a sibling to each key, which no program does.
-        if has_siblings && command.is_per_key && command.overwrites {
-            return Some(Reason::Namespace);
-        }
-        let is_too_large = keys > KEYS_MAX || (command.is_per_key && has_too_many_bytes);
-        return (is_too_large && !facts.is_consistent).then_some(Reason::Size);
+        let adds_siblings = has_siblings && command.is_per_key && command.overwrites;
+        return adds_siblings.then_some(Reason::Namespace);
     }
     if has_siblings || (command.is_per_key && command.prefers_key_by_key) {
         return Some(Reason::Namespace);
     }
-    if keys > KEYS_MAX || has_too_many_bytes || facts.refusal == Some(Refusal::TooLarge) {
-        return Some(Reason::Size);
-    }
-    if !command.is_per_key {
+    if !command.is_per_key || facts.is_consistent {
         return None;
     }
     // At a weak level, a wide step would cost more and still not be isolated. The size of the
@@ -171,16 +156,5 @@ fn reason_to_divide(facts: &Facts, command: &Command) -> Option<Reason> {
     let configured = Replication { copies: command.n, ..facts.replication };
     let level = if facts.is_read() { facts.r } else { facts.w };
     let is_weak = !configured.has_fenced_steps() || level.is_some_and(|it| configured.is_weak(it));
-    if (is_weak || facts.waits_for_other_regions()) && !facts.is_consistent {
-        return Some(Reason::Level);
-    }
-    let is_quick_read =
-        facts.spread == Spread::OnlyGroup && keys <= READ_KEYS_MAX && bytes <= GROUP_BYTES_MAX / 2;
-    // Released clients that set a level get separate writes, which cost a third of the parts.
-    let is_affordable_write = facts.w.is_none() || facts.fits_group_step();
-    let allows_bulk = keys <= command.keys_max
-        && !facts.is_consistent
-        && !facts.is_ring_changing
-        && if facts.is_read() { is_quick_read } else { is_affordable_write };
-    (facts.is_bulk && !allows_bulk).then_some(Reason::Size)
+    (is_weak || facts.waits_for_other_regions()).then_some(Reason::Level)
 }

@@ -2,8 +2,6 @@
 
 use std::{env, fs};
 
-use moim_commands::KEYS_MAX;
-
 use super::Reason::{Conflict, Level, Namespace, Owners, Size};
 use super::Route::{Divided, Group, Locks, Log, Merging, Parts, Plain, Reread};
 use super::{Command, Facts, Kind, Refusal, Replication, Route, Spread, choose};
@@ -12,11 +10,8 @@ use crate::namespace;
 /// A condition in the manual, its route, and examples in the words of [`facts_of`].
 type Row = (&'static str, Route, &'static [&'static str]);
 
-const SECTIONS: [(&str, &[Row]); 3] = [
-    ("Keys in one slot", ONE_SLOT),
-    ("Keys in several slots", SEVERAL_SLOTS),
-    ("`MSET` and its relatives on more than 1,024 slots", MANY_SLOTS),
-];
+const SECTIONS: [(&str, &[Row]); 2] =
+    [("Keys in one slot", ONE_SLOT), ("Keys in several slots", SEVERAL_SLOTS)];
 
 const ONE_SLOT: &[Row] = &[
     ("A plain `SET`, or a read of one key", Plain, &["plain"]),
@@ -37,7 +32,7 @@ const ONE_SLOT: &[Row] = &[
             "update regions w=LOCAL_QUORUM",
             "read regions r=LOCAL_ONE",
             "update one-server W=ONE",
-            "mset keys=65536",
+            "mset keys=300000 mib=50",
         ],
     ),
     (
@@ -69,11 +64,6 @@ const ONE_SLOT: &[Row] = &[
         &["update no-majority"],
     ),
     ("`MSET` in a `siblings` namespace", Divided(Namespace), &["mset siblings"]),
-    (
-        "A command above 65,536 keys, or `MSET` or a relative above 24 MiB",
-        Divided(Size),
-        &["command keys=65537", "mset mib=25"],
-    ),
 ];
 
 const SEVERAL_SLOTS: &[Row] = &[
@@ -101,6 +91,8 @@ const SEVERAL_SLOTS: &[Row] = &[
             "read group consistent",
             "read groups W=ONE",
             "read only-group locked",
+            "mget only-group keys=16385",
+            "mget unknown keys=300000",
         ],
     ),
     (
@@ -120,7 +112,13 @@ const SEVERAL_SLOTS: &[Row] = &[
     (
         "An update in a consistent namespace, or across servers with `n = 1`",
         Locks(Namespace),
-        &["update group consistent", "update groups n=1", "mset unknown consistent w=ONE"],
+        &[
+            "update group consistent",
+            "update groups n=1",
+            "read groups bulk hot consistent",
+            "del unknown keys=300000 consistent",
+            "mset unknown consistent w=ONE",
+        ],
     ),
     (
         "An update across groups with a W above a majority, or a local R beside a global W",
@@ -136,19 +134,34 @@ const SEVERAL_SLOTS: &[Row] = &[
         ],
     ),
     (
-        "A transaction that only overwrites, above 16,384 keys and 1,024 slots, and up to 24 MiB",
+        "An update above 16,384 keys or 8 MiB",
         Parts,
-        &["update only-group bulk-transaction keys=65536 mib=24"],
+        &[
+            "update only-group bulk keys=300000 mib=50",
+            "update groups mib=9",
+            "mset unknown keys=300000 w=QUORUM",
+            "update only-group bulk locked",
+        ],
     ),
     (
-        "Any other update above 16,384 keys or 8 MiB, or a large `RENAME` or `COPY`",
+        "A read of more than 1,024 keys, of which some keep changing. It locks only those.",
+        Parts,
+        &["read groups bulk hot", "read only-group bulk hot"],
+    ),
+    (
+        "A large `RENAME` or `COPY`, or more than 24 MiB in one slot",
         Locks(Size),
-        &["update only-group keys=16385", "update groups mib=9", "update group staged"],
+        &["update group staged"],
     ),
     (
         "Other requests keep changing or locking the keys",
         Locks(Conflict),
-        &["update groups conflicts", "read groups conflicts", "update only-group locked"],
+        &[
+            "update groups conflicts",
+            "update groups bulk keys=300000 conflicts",
+            "read groups conflicts",
+            "update only-group locked",
+        ],
     ),
     (
         "An update across groups meets a full disk, a moving partition or an outage",
@@ -191,101 +204,6 @@ const SEVERAL_SLOTS: &[Row] = &[
             "mget only-group regions W=LOCAL_QUORUM r=QUORUM",
         ],
     ),
-    (
-        "A command above 65,536 keys, 24 MiB or another limit of one step",
-        Divided(Size),
-        &["command unknown keys=65537", "mset only-group mib=25", "command only-group too-large"],
-    ),
-];
-
-const MANY_SLOTS: &[Row] = &[
-    (
-        "A read of up to 8,192 keys and 4 MiB, if the cluster is one group",
-        Group,
-        &["mget bulk only-group keys=8192 mib=4", "mget bulk only-group one-server"],
-    ),
-    (
-        "Any other read",
-        Divided(Size),
-        &["mget bulk only-group keys=8193", "mget bulk only-group mib=5", "mget bulk unknown"],
-    ),
-    (
-        "A write of up to 16,384 keys and 8 MiB in one group",
-        Group,
-        &[
-            "mset bulk only-group keys=16384 mib=8",
-            "del bulk only-group w=ALL",
-            "mset bulk only-group one-server",
-        ],
-    ),
-    (
-        "Any other write of up to 65,536 keys and 24 MiB",
-        Parts,
-        &[
-            "mset bulk only-group keys=65536 mib=24",
-            "del bulk unknown keys=65536",
-            "mset bulk unknown one-server",
-            "update bulk only-group locked",
-        ],
-    ),
-    (
-        "A write with repeated conflicts, up to 16,384 keys in one group or 4,096 across groups",
-        Locks(Conflict),
-        &[
-            "update bulk group keys=16384 conflicts",
-            "update bulk groups keys=4096 conflicts",
-            "update bulk only-group shared locked",
-        ],
-    ),
-    (
-        "A write of that size that meets a full disk or an outage",
-        Locks(Owners),
-        &["update bulk groups keys=4096 unfit"],
-    ),
-    (
-        "A write of that size with a W above a majority, or a local R beside a global W",
-        Locks(Level),
-        &[
-            "update bulk groups keys=4096 W=ALL",
-            "update bulk only-group keys=16384 w=ALL locked",
-            "update bulk groups centres R=LOCAL_QUORUM",
-        ],
-    ),
-    (
-        "A write that one group step cannot take, if the connection has set a write level",
-        Divided(Size),
-        &[
-            "mset bulk unknown w=QUORUM",
-            "mset bulk unknown w=ALL",
-            "mset bulk only-group mib=9 w=ALL",
-        ],
-    ),
-    (
-        "A write that needs locks, and is larger or has only one copy of each key",
-        Divided(Size),
-        &[
-            "update bulk group keys=16385 conflicts",
-            "update bulk groups keys=4097 unfit",
-            "update bulk groups keys=4097 W=ALL",
-            "update bulk groups one-server unfit",
-            "mset bulk unknown n=1",
-        ],
-    ),
-    (
-        "The shard's memory budget has less than about 4 KiB for each key",
-        Divided(Size),
-        &["mset bulk only-group low-memory"],
-    ),
-    (
-        "The ring is changing, or the namespace is consistent",
-        Divided(Size),
-        &[
-            "mset bulk only-group changing",
-            "mget bulk only-group changing",
-            "del bulk unknown consistent",
-            "mget bulk only-group consistent",
-        ],
-    ),
 ];
 
 /// Parses an example. Its first word is a request at the node, or a command at the router.
@@ -305,7 +223,6 @@ fn facts_of(example: &str) -> Facts {
         overwrites: name == "mset",
         prefers_key_by_key: false,
         n: 3,
-        keys_max: KEYS_MAX,
     };
     for word in words {
         add_fact(word, &mut facts, &mut command);
@@ -340,21 +257,14 @@ fn add_fact(word: &str, facts: &mut Facts, command: &mut Command) {
         "unknown" => facts.spread = Spread::Unknown,
         "keys" => facts.total.keys = value.parse().unwrap(),
         "mib" => facts.total.bytes = value.parse::<usize>().unwrap() << 20,
-        "bulk" => {
-            facts.is_bulk = true;
-            facts.total.keys = 1_025;
-        }
-        "bulk-transaction" => facts.is_bulk_transaction = true,
-        "shared" => facts.prefers_shared_step = true,
+        "bulk" => facts.is_bulk = true,
         "staged" => facts.has_staged_copy = true,
-        "low-memory" => command.keys_max = 1_024,
         "one-server" => facts.is_one_server = true,
-        "changing" => facts.is_ring_changing = true,
         "unfit" => facts.has_unfit_owner = true,
         "locked" => facts.refusal = Some(Refusal::Group(Conflict)),
         "conflicts" => facts.refusal = Some(Refusal::NeedsLocks(Conflict)),
         "no-majority" => facts.refusal = Some(Refusal::NoMajority),
-        "too-large" => facts.refusal = Some(Refusal::TooLarge),
+        "hot" => facts.refusal = Some(Refusal::HotKeys),
         _ => panic!("unknown fact {word}"),
     }
 }

@@ -65,6 +65,10 @@ pub(super) fn put(out: &mut Vec<u8>, message: &FenceMessage) {
             out.put_u8(4);
             out.put_u32(*busy_ms);
         }
+        FenceMessage::LongWork(stall_ms) => {
+            out.put_u8(11);
+            out.put_u32(*stall_ms);
+        }
         FenceMessage::Late(message) => put_late(out, *message),
         FenceMessage::Finished(rounds) => put_finished(out, rounds),
         FenceMessage::Detour(detour) => {
@@ -208,6 +212,7 @@ fn take_tagged(tag: u8, reader: &mut Reader) -> Result<FenceMessage, DecodeError
         }
         9 => FenceMessage::Passing(Pass::Repair, enclosed(reader, &PASSING_KINDS)?),
         10 => FenceMessage::Unsettled(enclosed(reader, &[kind::READ_REPLY, kind::WRITE_REPLY])?),
+        11 => FenceMessage::LongWork(reader.u32("duration")?),
         16 => FenceMessage::Late(LateMessage::Suspect(node(reader)?)),
         17 => FenceMessage::Late(LateMessage::Confirm(node(reader)?)),
         18 => FenceMessage::Late(LateMessage::Bypassed),

@@ -87,6 +87,7 @@ pub(super) fn messages() -> Vec<Message> {
         }),
         detour(marked(Message::WriteReply { op: OpId(3), result: WriteResult::Stored }, true)),
         FenceMessage::Busy(700),
+        FenceMessage::LongWork(4_000),
         FenceMessage::Calls(vec![with_body(CallBody::Undeliverable); 2]),
         FenceMessage::Late(LateMessage::Suspect(NodeId(2))),
         FenceMessage::Late(LateMessage::Confirm(NodeId(2))),

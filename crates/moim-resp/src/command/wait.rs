@@ -57,7 +57,7 @@ impl WrittenKeys {
             return;
         }
         (self.is_incomplete, self.has_failed_wait) = (false, false);
-        let namespace = namespace.filter(|_| !matches!(command.name, "move" | "copy"));
+        let namespace = namespace.filter(|_| command.name != "copy");
         let mut is_listed = false;
         for key in command.key_places(arguments).map(|at| arguments.get(at)) {
             is_listed = namespace.is_some() && self.encoded.len() + key.len() < WRITTEN_BYTES_MAX;

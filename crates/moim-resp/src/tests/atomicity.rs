@@ -73,13 +73,17 @@ fn a_watched_stock_is_sold_once_whatever_else_the_transaction_does() {
 }
 
 #[test]
-fn without_wide_steps_watches_across_slots_still_abort_and_are_counted() {
+fn with_siblings_watches_across_slots_still_abort_and_are_counted() {
     on_loop(async {
-        let ports = Ports::without_wide_steps().await;
-        let replies = ask(&ports, &["WATCH a b", "SET b 1", "MULTI", "SET a 1", "EXEC"]).await;
-        assert_eq!(replies[4], "nil*");
-        let replies = ask(&ports, &["WATCH a b", "MULTI", "SET a 1", "SET b 2", "EXEC"]).await;
-        assert_eq!(replies[4], "[+OK +OK]");
+        let ports = Ports::of_staged_anew(RespSettings::default()).await;
+        let replies =
+            ask(&ports, &["SELECT carts", "WATCH a b", "SET b 1", "MULTI", "SET a 1", "EXEC"])
+                .await;
+        assert_eq!(replies[5], "nil*");
+        let replies =
+            ask(&ports, &["SELECT carts", "WATCH a b", "MULTI", "SET a 1", "SET b 2", "EXEC"])
+                .await;
+        assert_eq!(replies[5], "[+OK +OK]");
         assert_eq!(ports.server.stats().watches_across_slots, 1);
     });
 }

@@ -53,13 +53,6 @@ impl Ports {
         Self::of_staged(&StagedNode::start().await, settings).await
     }
 
-    /// Over a staged node whose router uses no wide steps.
-    pub(super) async fn without_wide_steps() -> Self {
-        let staged = StagedNode::start().await;
-        staged.allows_wide_steps.set(false);
-        Self::of_staged(&staged, RespSettings::default()).await
-    }
-
     /// Over a node without any staging.
     pub(super) async fn of_node(settings: RespSettings) -> Self {
         Self::of(RedisServer::new(start_node(lone_boot()).await, settings)).await

@@ -1,11 +1,15 @@
-//! Commands that take several requests, while another client writes the same keys. With wide steps only `MOVE` does.
+//! Commands that take several requests, while another client writes the same keys. Only a `siblings` namespace has them.
 
 use super::harness::{Client, Ports, on_loop};
+use crate::RespSettings;
 
-/// Two clients of one node.
+/// Two clients of the namespace `carts`.
 async fn two_clients() -> (Client, Client) {
-    let ports = Ports::without_wide_steps().await;
-    (Client::connect(ports.plain).await, Client::connect(ports.plain).await)
+    let ports = Ports::of_staged_anew(RespSettings::default()).await;
+    let mut clients = (Client::connect(ports.plain).await, Client::connect(ports.plain).await);
+    clients.0.ask(&["SELECT carts"]).await;
+    clients.1.ask(&["SELECT carts"]).await;
+    clients
 }
 
 fn number(answer: &str) -> usize {
@@ -69,60 +73,6 @@ fn of_two_that_set_missing_keys_one_does() {
                 tokio::join!(one.ask(&["MSETNX a 1 b 1"]), other.ask(&["MSETNX c 2 a 2"]));
             let done = [first, second].concat();
             assert_eq!(done.iter().filter(|answer| *answer == ":1").count(), 1, "{done:?}");
-        }
-    });
-}
-
-/// Sends a command after so many other requests, so that it meets each phase of a concurrent command.
-async fn ask_after(client: &mut Client, requests: usize, command: &str) -> String {
-    for _ in 0..requests {
-        client.ask(&["GET unrelated"]).await;
-    }
-    client.ask(&[command]).await.concat()
-}
-
-#[test]
-fn a_move_neither_loses_nor_repeats_concurrent_writes() {
-    on_loop(async {
-        let (mut one, mut other) = two_clients().await;
-        for delay in 0..12 {
-            one.ask(&["LPUSH list a b c", "SET string v EX 100"]).await;
-            let (moved, _) = tokio::join!(
-                one.ask(&["MOVE list 1"]),
-                ask_after(&mut other, delay, "LPUSH list d")
-            );
-            assert_eq!(moved, [":1"], "{delay}");
-            let (moved, persisted) = tokio::join!(
-                one.ask(&["MOVE string 1"]),
-                ask_after(&mut other, delay, "PERSIST string")
-            );
-            assert_eq!(moved, [":1"], "{delay}");
-            let look = ["LLEN list", "TTL string", "DEL list string"];
-            let left = one.ask(&[&look[..], &["SELECT 1"], &look, &["SELECT 0"]].concat()).await;
-            assert_eq!(number(&left[0][1..]) + number(&left[4][1..]), 4, "{delay}: {left:?}");
-            assert_eq!(left[5], if persisted == ":1" { ":-1" } else { ":100" }, "{delay}");
-        }
-    });
-}
-
-#[test]
-fn competing_moves_leave_the_key_in_exactly_one_database() {
-    on_loop(async {
-        let (mut one, mut other) = two_clients().await;
-        for (select, rival) in
-            [("SELECT 0", "MOVE k 1"), ("SELECT 0", "MOVE k 2"), ("SELECT 1", "MOVE k 0")]
-        {
-            other.ask(&[select]).await;
-            for delay in 0..24 {
-                one.ask(&["SELECT 0", ["SET k v", "LPUSH k a b"][delay % 2]]).await;
-                tokio::join!(one.ask(&["MOVE k 1"]), ask_after(&mut other, delay / 2, rival));
-                let left = one.ask(&["DEL k", "SELECT 1", "DEL k", "SELECT 2", "DEL k"]).await;
-                assert_eq!(
-                    left.iter().filter(|it| *it == ":1").count(),
-                    1,
-                    "{rival}, {delay}: {left:?}"
-                );
-            }
         }
     });
 }

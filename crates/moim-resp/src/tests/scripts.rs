@@ -67,7 +67,7 @@ impl Runner {
     }
 
     /// `@as NAME`, `@port plain|cluster` (of new connections), `@advance MS`, `@peer 2|3 up|silent|down`,
-    /// `@ring VERSION`, `@founding`, `@filling`, `@no wide steps`, `@setting NAME=VALUE` (before the first request).
+    /// `@ring VERSION`, `@founding`, `@filling`, `@setting NAME=VALUE` (before the first request).
     fn steer(&mut self, words: &[&str]) {
         match (words, &mut self.server) {
             (["as", name], _) => return (*name).clone_into(&mut self.current),
@@ -90,7 +90,6 @@ impl Runner {
             ["ring", version] => staged.set_ring_version(version.parse().unwrap()),
             ["founding"] => staged.set_ready(false),
             ["filling"] => staged.fill(),
-            ["no", "wide", "steps"] => staged.allows_wide_steps.set(false),
             ["setting", setting] => set(settings, setting),
             other => panic!("no such line: @{}", other.join(" ")),
         }

@@ -52,7 +52,6 @@ pub(crate) struct StagedNode {
     ready: Cell<bool>,
     filling: Cell<bool>,
     in_progress: Cell<usize>,
-    pub(crate) allows_wide_steps: Cell<bool>,
     /// The keys of the first requests and their programs, in the order in which they were answered.
     pub(crate) answered: RefCell<Vec<Bytes>>,
     pub(crate) programs_run: Cell<usize>,
@@ -64,7 +63,7 @@ pub(crate) struct StagedNode {
 
 impl StagedNode {
     /// Starts a node with the namespaces `0` to `15`, `carts` (siblings), `short` (a default expiry), `jobs`
-    /// (consistent) and `locks` (consistent, one slot). Database 14 goes key by key.
+    /// (consistent) and `locks` (consistent, one slot). Database 14 and `separate` (consistent) go key by key.
     pub(crate) async fn start() -> Rc<Self> {
         let mut numbered = Namespace::new("0");
         numbered.max_pair_bytes = Some(1 << 20);
@@ -74,10 +73,12 @@ impl StagedNode {
         short.ttl_ms = Some(60_000);
         (carts.max_pair_bytes, short.max_pair_bytes) = (Some(10_240), Some(10_240));
         let jobs = Namespace::new("jobs").consistent();
+        let separate =
+            Namespace { name: "separate".to_owned(), key_by_key: Some(true), ..jobs.clone() };
         let locks = Namespace { slots: Slots::One, ..Namespace::new("locks").consistent() };
         let cache = Namespace { name: "14".to_owned(), key_by_key: Some(true), ..numbered.clone() };
         let namespaces =
-            Namespaces::new(&numbered, vec![carts, short, jobs, locks, cache]).unwrap();
+            Namespaces::new(&numbered, vec![carts, short, jobs, locks, cache, separate]).unwrap();
         // On a busy machine, no request may time out or be shed, and no timer may take a timestamp.
         let options = Options {
             request_timeout_ms: 30_000,
@@ -97,7 +98,6 @@ impl StagedNode {
             ready: Cell::new(true),
             filling: Cell::new(false),
             in_progress: Cell::new(0),
-            allows_wide_steps: Cell::new(true),
             answered: RefCell::default(),
             programs_run: Cell::new(0),
             tokens_received: RefCell::default(),
@@ -257,10 +257,6 @@ impl Host for StagedNode {
 
     fn borrow_record(&self) -> Option<Ref<'_, ClusterRecord>> {
         self.ready.get().then(|| self.record.borrow())
-    }
-
-    fn allows_wide_steps(&self) -> bool {
-        self.allows_wide_steps.get()
     }
 
     fn readiness(&self) -> Result<(), Failure> {

@@ -141,8 +141,7 @@ impl Pop {
         if self.is_one_program {
             let plan = Plan::command(&self.connection, &self.template, self.command.clone());
             return found(
-                plan.divisible()
-                    .wanting_wake_up()
+                plan.wanting_wake_up()
                     .starting_at(&self.sources[0].key)
                     .run(&self.connection)
                     .await,
@@ -201,13 +200,13 @@ fn found(reply: Reply) -> Option<Reply> {
 
 /// Whether nothing follows the keys of `LMPOP` or a relative. The command for one key would then be too short, and get
 /// another error.
-pub(crate) fn lacks_end(call: &Call<'_>) -> bool {
+fn lacks_end(call: &Call<'_>) -> bool {
     call.command.has(Flag::MOVABLEKEYS)
         && call.command.key_places(call.arguments).last() == Some(call.len() - 1)
 }
 
 /// The same pop with one key in place of all its keys.
-pub(crate) fn with_one_key(row: &Command, arguments: Arguments<'_>, key: &[u8]) -> OwnedArguments {
+fn with_one_key(row: &Command, arguments: Arguments<'_>, key: &[u8]) -> OwnedArguments {
     let mut places = row.key_places(arguments);
     let (count, first) = (places.len(), places.next().unwrap_or(1));
     let is_counted = row.has(Flag::MOVABLEKEYS);

@@ -22,7 +22,6 @@ use crate::{Call, Decided, LocalNode, Route, Session, failure, route};
 pub(crate) fn route(call: &Call<'_>, template: Request, is_one_slot: bool) -> Decided {
     let Call { command, arguments, connection } = *call;
     if is_one_slot {
-        check_key_count(command.key_places(arguments).len())?;
         let arguments = OwnedArguments::copy(arguments);
         return Ok(Route::One(route::program_job(connection, &template, command, arguments)));
     }
@@ -30,18 +29,6 @@ pub(crate) fn route(call: &Call<'_>, template: Request, is_one_slot: bool) -> De
         return by_slot::run(call, template);
     }
     Err(cross_slot(template.namespace, &connection.router.node))
-}
-
-/// Refuses more keys of one slot than one program may use.
-pub(crate) fn check_key_count(count: usize) -> Result<(), Reply> {
-    let limit = moim_commands::KEYS_MAX;
-    if count <= limit {
-        return Ok(());
-    }
-    Err(Reply::error(format!(
-        "TOOLARGE one atomic step may name {limit} keys, and this one names {count}; nothing was changed. Send \
-         fewer keys at once"
-    )))
 }
 
 /// The error for a command or transaction whose keys are in several slots.
@@ -59,7 +46,7 @@ pub(crate) fn check_one_slot(call: &Call<'_>, is_one_slot: bool) -> Result<(), R
     Err(cross_slot(call.connection.session.borrow().namespace, &call.router().node))
 }
 
-/// The error for a command or transaction that uses a consistent namespace and another one.
+/// The error for a copy between a consistent namespace and another one.
 pub(crate) fn cross_namespace() -> Reply {
     Reply::error(
         "CROSSSLOT one atomic step cannot use a consistent namespace together with another namespace; nothing was \

@@ -12,7 +12,6 @@ use moim_commands::{
     Content, Edit, EncodedReply, Flag, Keys, MoreKeys, NewValue, OwnedArguments, Protocol, Refusal,
     Reply, payload,
 };
-use moim_core::NamespaceId;
 use moim_core::object::{Contents, Draft};
 use moim_protocol::api::{Action, Expiry};
 use moim_protocol::found::COPIED_BYTES_MAX;
@@ -22,7 +21,7 @@ use moim_protocol::{Outcome, Request};
 
 use crate::order::LaneId;
 use crate::program::{rules_of, run_here};
-use crate::{Call, Connection, LocalFuture, LocalNode, Plan, Route, code_of, failure};
+use crate::{Call, Connection, LocalFuture, Plan, Route, code_of, failure};
 
 /// The limit on attempts. A program starts again if another client writes its home slot's keys.
 const ATTEMPTS_MAX: usize = 64;
@@ -86,10 +85,10 @@ pub(crate) fn run<'a>(
             let is_home = |key: &[u8]| matches!(writes, Writes::Home(home) if connection.lane_of(template.namespace, key) == home);
             let (home, others): (Vec<Edit>, Vec<Edit>) =
                 edits.into_iter().partition(|edit| is_home(&edit.key));
-            if let Some(error) =
-                others.iter().find_map(|edit| forbidden(edit, writes, template.namespace, node))
+            if matches!(writes, Writes::Deletions)
+                && let Some(edit) = others.iter().find(|it| it.value != NewValue::Deleted)
             {
-                return outcome_of(Refusal::Other(error));
+                return outcome_of(Refusal::Other(cross_slot(&edit.key)));
             }
             seen.retain(|key, _| is_home(key));
             seen.extend(watched());
@@ -109,8 +108,7 @@ pub(crate) fn run<'a>(
                 }
                 failed => return failed,
             }
-            let requests =
-                others.into_iter().map(|edit| plain_write(connection, template, edit)).collect();
+            let requests = others.into_iter().map(|edit| plain_write(template, edit)).collect();
             let is_failure = |outcome: &Outcome| match outcome {
                 Outcome::Ran(ProgramResult::Done { reply, .. }) => reply.is_error(),
                 outcome => matches!(outcome, Outcome::Failed(_)),
@@ -166,14 +164,7 @@ async fn run_once(
         node.for_each(reads, load).await?;
         match run_here(&connection.router, &program.code, &mut keys).await {
             Ok(result) => {
-                let edits: Vec<Edit> = keys.into_edits().collect();
-                if edits
-                    .iter()
-                    .any(|it| matches!(&it.value, NewValue::Collection(new) if is_too_long(new)))
-                {
-                    return Err(outcome_of(Refusal::Other(too_large_to_copy())));
-                }
-                return Ok(Run { seen, result, edits });
+                return Ok(Run { seen, result, edits: keys.into_edits().collect() });
             }
             Err(Unfinished::Unread(more)) => unread = more,
             Err(Unfinished::Refused(Refusal::Omitted)) if has_too_large => {
@@ -225,9 +216,7 @@ async fn write_step(
 /// The commands that give a key its new value.
 fn commands_of(Edit { key, value, .. }: &Edit) -> Vec<OwnedArguments> {
     match value {
-        NewValue::Collection(contents) if !contents.is_empty() => {
-            vec![restore(key, contents, true)]
-        }
+        // A `siblings` namespace stores no collections, so this one is empty.
         NewValue::Collection(_) | NewValue::Deleted => vec![OwnedArguments::of(&[b"del", &**key])],
         NewValue::String(value) if value.item.flags() != 0 => {
             let expiry = Expiry::of_deadline(value.expires_ms);
@@ -257,29 +246,9 @@ pub(crate) fn restore(key: &[u8], contents: &Contents, replaces: bool) -> OwnedA
     OwnedArguments::of(&words[..words.len() - usize::from(!replaces)])
 }
 
-/// The error for an edit outside the home slot, if the program may not make it.
-fn forbidden(
-    edit: &Edit,
-    writes: Writes,
-    namespace: NamespaceId,
-    node: &LocalNode,
-) -> Option<Reply> {
-    match (&edit.value, writes) {
-        (NewValue::Deleted, _) => None,
-        (_, Writes::Deletions) => Some(cross_slot(&edit.key)),
-        // Writing the whole collection would undo the changes of other clients since the read.
-        (NewValue::Collection(_), Writes::Home(_)) if !edit.independent => {
-            let error = b"CROSSSLOT the transaction changes collections in several slots that depend on each other; \
-                nothing was changed";
-            Some(failure::with_slot_remedy(error, namespace, node))
-        }
-        (NewValue::Collection(_) | NewValue::String(_), Writes::Home(_)) => None,
-    }
-}
-
-fn plain_write(connection: &Connection, template: &Request, edit: Edit) -> Request {
+fn plain_write(template: &Request, edit: Edit) -> Request {
     let action = match &edit.value {
-        NewValue::Deleted => Action::Delete { context: None },
+        NewValue::Collection(_) | NewValue::Deleted => Action::Delete { context: None },
         NewValue::String(value) => {
             let expiry = Expiry::of_deadline(value.expires_ms);
             Action::Put {
@@ -287,10 +256,6 @@ fn plain_write(connection: &Connection, template: &Request, edit: Edit) -> Reque
                 expiry,
                 context: None,
             }
-        }
-        NewValue::Collection(_) => {
-            let code = code_of(connection, template.namespace, commands_of(&edit), false);
-            Action::Run(Box::new(Program::of(code, [])))
         }
     };
     Request { key: edit.key, action, ..*template }

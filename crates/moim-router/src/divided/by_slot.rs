@@ -12,7 +12,7 @@ use crate::answer::mismatch;
 use crate::many::{COPYING_WINDOW, Executing};
 use crate::node::WINDOW;
 use crate::table::Command;
-use crate::{Call, Decided, Route, consistent, failure, route};
+use crate::{Call, Decided, Route, failure, route};
 
 /// A command in progress.
 struct Divided {
@@ -30,7 +30,9 @@ pub(crate) fn run(call: &Call<'_>, template: Request) -> Decided {
     for at in call.command.key_places(call.arguments) {
         slots.entry(Slot::of_key(call.get(at))).or_default().push(at);
     }
-    slots.values().try_for_each(|places| consistent::check_key_count(places.len()))?;
+    slots
+        .values()
+        .try_for_each(|places| call.connection.check_key_count(places.len(), || false))?;
     let divided = Divided {
         executing: Executing::new(call.connection, call.arguments),
         command: call.command,

@@ -1,4 +1,4 @@
-//! `RENAME`, `COPY` and `MSETNX` across slots, and `MOVE`. Each takes several requests, and only each request is atomic.
+//! `RENAME`, `COPY` and `MSETNX` across the slots of a `siblings` namespace, and `COPY … DB`. Each takes several requests, and only each request is atomic.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use moim_commands::events::Class;
 use moim_commands::memcached::{self, Answer};
 use moim_commands::program::ProgramResult;
-use moim_commands::{Content, OwnedArguments, Reply, payload, syntax_error};
+use moim_commands::{OwnedArguments, Reply, syntax_error};
 use moim_core::NamespaceId;
 use moim_core::object::{Collection, Context, Draft, Version};
 use moim_protocol::api::{Action, Expiry};
@@ -94,27 +94,15 @@ pub(crate) fn copy_across(call: &Call<'_>) -> Decided {
     })))
 }
 
-/// `MOVE key namespace` works like `RENAMENX` to the same name in another namespace.
-pub(crate) fn move_away(call: &Call<'_>) -> Decided {
-    let from = call.connection.request(call.get(1), Action::Get);
-    let namespace = call.connection.namespace_named(call.get(2))?;
-    if from.namespace == namespace {
+/// Refuses `MOVE`, as Redis Cluster does. No step can write two namespaces.
+pub(crate) fn refuse_move(call: &Call<'_>) -> Decided {
+    let own = call.connection.session.borrow().namespace;
+    if call.connection.namespace_named(call.get(2))? == own {
         return Err(Reply::error("ERR source and destination objects are the same"));
     }
-    let to = Request { namespace, ..from.clone() };
-    let plan = Move { from, to, if_missing: true };
-    plan.check_modes(&call.router().node)?;
-    call.connection.count_divided(Reason::Namespace);
-    let connection = call.connection.clone();
-    Ok(uninterrupted(call, async move {
-        let moved = plan.rename(&connection).await;
-        plan.announce(&moved, Some("move_from"), "move_to", &connection.router.node);
-        match moved {
-            Err(error) => error,
-            Ok(Moved::Done) => Reply::Integer(1),
-            Ok(Moved::NoSource | Moved::TargetTaken) => Reply::Integer(0),
-        }
-    }))
+    Err(Reply::error(
+        "ERR MOVE is not allowed, because it could not be atomic; nothing was changed. Send COPY with DB, and then DEL",
+    ))
 }
 
 /// The result of a [`Move`].
@@ -136,9 +124,6 @@ impl Source {
     /// Whether a later read has found the same value and expiry.
     fn is_like(&self, other: &Self) -> bool {
         let (one, two) = (&self.version, &other.version);
-        if self.collection.is_some() || other.collection.is_some() {
-            return one.stamp() == two.stamp();
-        }
         one.value() == two.value() && one.expires_ms == two.expires_ms
     }
 }
@@ -230,14 +215,7 @@ impl Move {
         let (Some(copy), Some(now)) = (copy, read(&self.to, connection).await?) else {
             return Ok(false);
         };
-        // The items of a copied list have other positions, so the dumps are compared.
-        let dump = |it: &Collection| payload::encode(&Content::of(&it.contents()));
-        let is_own = match (&copy.collection, &source.collection) {
-            (Some(copy), Some(source)) => dump(copy) == dump(source),
-            (None, None) => copy.version.value() == source.version.value(),
-            _ => false,
-        };
-        Ok(is_own
+        Ok(copy.version.value() == source.version.value()
             && now.version.dot == copy.version.dot
             && delete_if_equal(&self.to, &copy, connection).await?)
     }

@@ -84,9 +84,7 @@ pub(crate) fn with_slot_remedy(error: &[u8], namespace: NamespaceId, node: &Loca
 ///
 /// If the namespace has wide steps, only the cluster port rejects such a script.
 pub(crate) fn with_script_remedy(error: &[u8], namespace: NamespaceId, node: &LocalNode) -> Reply {
-    if !node.allows_wide_steps()
-        || !node.namespaces(|all| all.get(namespace).is_some_and(Namespace::has_wide_steps))
-    {
+    if !node.namespaces(|all| all.get(namespace).is_some_and(Namespace::has_wide_steps)) {
         return with_slot_remedy(error, namespace, node);
     }
     let plain_port = b". Use a client without cluster mode on the plain Redis port, where a script may use any slots. \

@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use moim_commands::program::{ScriptCall, keys_of, no_script, sha1_hex};
-use moim_commands::{Arguments, KEYS_MAX, OwnedArguments, Reply};
+use moim_commands::{Arguments, OwnedArguments, Reply};
 use moim_core::NamespaceId;
 use moim_core::maps::SlabMap;
 use moim_core::ring::hash_tag;
@@ -270,11 +270,7 @@ fn plan(
         return Err(cross_slot(connection, template.namespace));
     }
     let plan = Plan::command(connection, &template, command);
-    if plan.keys().len() > KEYS_MAX {
-        return Err(Reply::error(format!(
-            "ERR a script may name {KEYS_MAX} keys, and this one names more"
-        )));
-    }
+    plan.check_keys(connection)?;
     Ok(plan.with_texts(vec![text]))
 }
 

@@ -1,10 +1,10 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 //!
 //! A transaction whose keys share a scope (`wide`) is one program: one step compares the watched keys and runs the commands.
-//! Any other transaction is divided into steps (`steps`), and so is one that is too large for a wide step.
-//! In a consistent namespace, all commands with keys must be in one of
-//! those steps.
+//! A transaction with other commands takes several requests (`steps`), but all its commands with keys must still form one
+//! program (`atomic`). Only a `siblings` namespace divides them between its slots.
 
+mod atomic;
 pub(crate) mod steps;
 mod whole;
 
@@ -12,14 +12,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_commands::program::{ScriptCall, keys_of};
-use moim_commands::table::Group;
-use moim_commands::{
-    Arguments, Flag, KEYS_MAX, MoreKeys, OwnedArguments, Reply, WRITTEN_ELEMENTS_MAX, sort,
-};
+use moim_commands::{Arguments, MoreKeys, OwnedArguments, Reply, sort};
 use moim_protocol::api::Action;
 use moim_protocol::{Outcome, Request, program};
 
-use self::steps::Division;
 use crate::answer::mismatch;
 use crate::session::{WATCHED_MAX, Watched};
 use crate::table::Command;
@@ -45,7 +41,10 @@ pub fn queue(connection: &Routing, arguments: Arguments<'_>) -> Reply {
         return Reply::Simple("QUEUED".into());
     }
     transaction.broken = true;
-    Reply::error(format!("ERR the queued commands exceed the limit of {bytes_max} bytes"))
+    Reply::error(format!(
+        "TOOLARGE the queued commands exceed the limit of {bytes_max} bytes, so EXEC will change nothing. Send them in \
+         a pipeline without MULTI"
+    ))
 }
 
 pub(crate) fn discard(call: &Call<'_>) -> Decided {
@@ -131,11 +130,11 @@ pub(crate) fn exec(call: &Call<'_>) -> Decided {
         for command in &commands {
             connection.client.track_queued(command.borrow());
         }
-        return Ok(Route::One(single.into_job(&connection, commands, watched)));
+        return Ok(Route::One(single.into_job(&connection, commands, watched)?));
     }
     connection.executing_bytes.set(kept_bytes);
     Ok(Route::Task(Box::pin(async move {
-        let reply = steps::run(&connection, commands, watched, Division::ByScope).await;
+        let reply = steps::run(&connection, commands, watched).await;
         connection.executing_bytes.set(0);
         reply
     })))
@@ -148,22 +147,10 @@ fn role_in_transaction(command: &Command, arguments: Arguments<'_>) -> Role {
     if has_patterns { Role::Ordered } else { route::role_of(command, arguments) }
 }
 
-/// Estimates from its arguments how many elements a command adds to a collection.
-fn added_elements(command: &Command, arguments: Arguments<'_>) -> u64 {
-    let words = arguments.len().saturating_sub(2) as u64;
-    match command.group {
-        _ if !command.has(Flag::DENYOOM) => 0,
-        Group::List | Group::Set => words,
-        Group::Hash | Group::SortedSet => words / 2,
-        Group::Geo => words / 3,
-        Group::Stream => 1,
-        _ => 0,
-    }
-}
-
 /// A transaction that is one program as it stands, so that it needs no other request before or after it.
 struct Single {
     role: Role,
+    elements: u64,
     texts: Vec<(String, Bytes)>,
 }
 
@@ -174,7 +161,7 @@ impl Single {
         watched: &[Watched],
     ) -> Option<Self> {
         let namespace = connection.session.borrow().namespace;
-        let (mut single, mut elements) = (Self { role: Role::Plain, texts: Vec::new() }, 0);
+        let mut single = Self { role: Role::Plain, elements: 0, texts: Vec::new() };
         let mut lanes: Vec<_> =
             watched.iter().map(|it| connection.scope_of(it.namespace, &it.key)).collect();
         for arguments in commands.iter().map(OwnedArguments::borrow) {
@@ -187,7 +174,7 @@ impl Single {
                 connection.allows_script(namespace, arguments).then_some(role)?
             } else {
                 let command = connection.client.find(arguments).ok()?;
-                elements += added_elements(command, arguments);
+                single.elements += route::added_elements(command, arguments);
                 let is_simple = command.has_keys() || matches!(command.name, "ping" | "echo");
                 (is_simple && steps::is_for_programs(arguments))
                     .then(|| role_in_transaction(command, arguments))?
@@ -196,8 +183,7 @@ impl Single {
             lanes.extend(keys_of(arguments).map(|key| connection.scope_of(namespace, key)));
         }
         let first = lanes.first().filter(|lane| lane.0 == namespace)?;
-        let fits = lanes.len() <= KEYS_MAX && elements <= WRITTEN_ELEMENTS_MAX;
-        (fits && lanes.iter().all(|lane| lane == first)).then_some(single)
+        lanes.iter().all(|lane| lane == first).then_some(single)
     }
 
     fn into_job(
@@ -205,10 +191,12 @@ impl Single {
         connection: &Connection,
         commands: Vec<OwnedArguments>,
         watched: Vec<Watched>,
-    ) -> Job {
+    ) -> Result<Job, Reply> {
+        route::check_elements(connection, self.elements)?;
         let template = connection.request(&[], Action::Get);
         let watched = watched.into_iter().map(|watched| (watched.key, watched.seen)).collect();
         let plan = Plan::transaction(connection, &template, commands, watched);
-        plan.with_texts(self.texts).divisible().into_job(self.role)
+        plan.check_keys(connection)?;
+        Ok(plan.with_texts(self.texts).into_job(self.role))
     }
 }

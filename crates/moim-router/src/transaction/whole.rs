@@ -5,17 +5,17 @@
 
 use bytes::Bytes;
 use moim_commands::program::{Channel, reply_too_large};
-use moim_commands::{Flag, KEYS_MAX, KeyQuery, Reply, WRITTEN_BYTES_MAX, check_flush};
+use moim_commands::{Flag, KeyQuery, Reply, WRITTEN_BYTES_MAX, check_flush};
 use moim_protocol::Request;
 use moim_protocol::namespace::{Conflict, Namespace};
+use moim_protocol::program::GROUP_KEYS_MAX;
 use moim_protocol::pubsub::Publication;
-use moim_protocol::route::{self, Spread};
 
+use super::atomic::uses_keys;
 use super::steps::{Item, Kind, elements};
-use crate::divided::atomic::uses_keys;
 use crate::keyspace::Walk;
 use crate::session::Watched;
-use crate::{Connection, Fill, Plan, failure, oversized, script};
+use crate::{Connection, Fill, Plan, failure, program, script};
 
 /// The most pairs of a message and a pattern that are matched to count the subscribers.
 const MATCHES_MAX: usize = 20_000;
@@ -62,9 +62,6 @@ pub(super) async fn run(
             Err(error) => return Some(Err(error)),
         }
     }
-    if plan.keys().len() > KEYS_MAX {
-        return None;
-    }
     let reply = plan.run(connection).await;
     let replies = elements(&reply);
     if has_flush && (replies.is_some() || failure::is_in_doubt(&reply)) {
@@ -87,7 +84,7 @@ async fn run_in_new_generation(connection: &Connection, members: &[&Item]) -> Op
     // Messages and notifications would arrive before the keys.
     let may_publish = rest.iter().any(|it| publishes(it) || it.text.is_some())
         || connection.router.node.events_of(template.namespace).is_active();
-    if may_publish || rest.iter().map(|it| it.keys().len()).sum::<usize>() > KEYS_MAX {
+    if may_publish {
         return None;
     }
     let fill: Fill<'_> = Box::new(move |namespace| {
@@ -97,13 +94,8 @@ async fn run_in_new_generation(connection: &Connection, members: &[&Item]) -> Op
         Box::pin(plan.ignoring_limit().run(connection))
     });
     let walk = Walk::of(connection, template.clone()).ok()?;
-    let mut facts = connection.facts_across_slots(template, route::Kind::Update)?;
-    // The flush deletes the keys of all groups.
-    if facts.spread == Spread::Unknown {
-        facts.spread = Spread::Groups;
-    }
     // A step is preferred, because it takes effect on all servers at the same moment.
-    let few_keys = facts.locked_keys_max().min(connection.atomic_keys_max()) as u64;
+    let few_keys = GROUP_KEYS_MAX as u64;
     connection
         .client
         .replace_keys(walk, few_keys, fill)
@@ -113,7 +105,7 @@ async fn run_in_new_generation(connection: &Connection, members: &[&Item]) -> Op
 
 fn is_too_large(connection: &Connection, reply: &Reply) -> bool {
     let too_long = reply_too_large(connection.router.settings.output_bytes_max);
-    oversized::limit_of(reply).is_some() || reply.error_text() == too_long.error_text()
+    program::limit_of(reply).is_some() || reply.error_text() == too_long.error_text()
 }
 
 /// The positions of the step's commands, and the template for its request.
@@ -176,7 +168,7 @@ async fn list_keys(
     let bytes_max = usize::try_from(WRITTEN_BYTES_MAX / 4).ok()?;
     let walk = Walk::of(connection, template.clone()).ok()?.without_unused_groups();
     match walk.list(&KeyQuery { pattern: "*".into(), only: None }, bytes_max).await {
-        Ok(keys) => (keys.len() <= connection.atomic_keys_max()).then_some(Ok(keys)),
+        Ok(keys) => (keys.len() <= connection.size_limits().keys).then_some(Ok(keys)),
         Err(error) if error.error_text() == reply_too_large(bytes_max).error_text() => None,
         Err(error) => Some(Err(error)),
     }

@@ -118,7 +118,10 @@ impl Kind {
             Message::Fence(message) => match &**message {
                 #[cfg(test)]
                 FenceMessage::Pulse(..) if self == Self::Pulse => return true,
-                FenceMessage::Pulse(..) | FenceMessage::Busy(_) | FenceMessage::Late(_) => {
+                FenceMessage::Pulse(..)
+                | FenceMessage::Busy(_)
+                | FenceMessage::LongWork(_)
+                | FenceMessage::Late(_) => {
                     return false;
                 }
                 FenceMessage::Passing(..) | FenceMessage::Detour(_) => Self::Plain,

@@ -4,7 +4,7 @@
 use moim_commands::Reply;
 use moim_core::quorum::Level;
 use moim_protocol::NodeApi as _;
-use moim_protocol::program::{ATOMIC_SLOTS_MAX, GROUP_BYTES_MAX};
+use moim_protocol::program::{BULK_SLOTS, GROUP_BYTES_MAX};
 use moim_protocol::route::RouteCounts;
 
 use super::{CARTS, World};
@@ -43,7 +43,7 @@ impl World {
         let item = "x".repeat(GROUP_BYTES_MAX);
         let large = format!("multi;lrem r:e 0 {item};incr r:a;incr r:b;exec;incr r:a");
         self.expect_count("0", Level::Quorum, &large, 3)?;
-        let missing: Vec<_> = (0..ATOMIC_SLOTS_MAX * 9 / 8).map(|it| format!("r:{it}")).collect();
+        let missing: Vec<_> = (0..BULK_SLOTS * 9 / 8).map(|it| format!("r:{it}")).collect();
         let bulk = format!("exists r:a r:b r:c r:d {}", missing.join(" "));
         // `docs/reference/limits.md` says: "A command with a thousand keys needs several round trips, and can time out
         // on slow links."

@@ -65,7 +65,7 @@ impl NodeState {
 
     fn late_after_ms(&self) -> u64 {
         let delay_ms = self.late.usual_delay_ms.max(self.late.own_delay.ms(self.now.mono_ms));
-        u64::from(self.options.late_ms).max(DELAY_FACTOR * delay_ms)
+        u64::from(self.options.late_ms).max(DELAY_FACTOR * delay_ms) + self.peers.allowed_stall_ms()
     }
 
     /// Whether a peer is in this node's data centre.

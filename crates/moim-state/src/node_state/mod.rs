@@ -20,6 +20,7 @@
 //! | `deadlines` | the index of keys by the time at which they or their fields expire |
 //! | `disk_room` | which requests are rejected while the disk is full |
 //! | `late` | finding stalled peers, and moving leaders away from them |
+//! | `long_work` | announcing a large step, so that it fails no other request |
 //! | `slow_disk` | timing the disk, and moving leaders away from a slow one |
 //! | `limits` | the counters of each namespace, and whether it is full |
 //! | `traffic` | counting the commands of this node's clients |
@@ -61,6 +62,7 @@ mod late;
 mod lease_gate;
 mod limits;
 mod locks;
+pub mod long_work;
 mod outbox;
 mod paging;
 mod patience;

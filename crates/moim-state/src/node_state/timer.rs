@@ -36,6 +36,8 @@ pub enum Timer {
     SlowLoad(OpId),
     /// Resume the steps that had used up their turn's budget.
     Updates,
+    /// Start the requests whose long work has been announced.
+    LongWork,
     /// Resume the delivery of messages to subscribers, which had used up its turn's budget.
     Channels,
     /// A request in a consistent namespace should check on its owner, or try again.

@@ -97,6 +97,8 @@ pub struct Peers {
     by_id: VecMap<NodeId, Peer>,
     pings: Pings,
     is_majority_briefly_silent: bool,
+    /// The announced stalls, each with the time at which its announcement ends (`node_state/long_work`).
+    stalls: Vec<(u64, u64)>,
 }
 
 impl Peers {
@@ -138,7 +140,7 @@ impl Peers {
             peer.missed = 0;
             peer.leaving_mono_ms = None;
             peer.lateness = Lateness::default();
-            peer.judge(mono_ms, options);
+            peer.judge(mono_ms, 0, options);
         }
     }
 
@@ -207,7 +209,7 @@ impl Peers {
         self.by_id.retain(|&known, peer| known != node || peer.left_mono_ms.is_none());
         if let Some(peer) = self.by_id.get_mut(&node) {
             peer.connected = false;
-            peer.judge(mono_ms, options);
+            peer.judge(mono_ms, 0, options);
         }
     }
 
@@ -219,7 +221,7 @@ impl Peers {
         peer.heard_mono_ms = mono_ms;
         peer.lateness.heard(peer.pinged_mono_ms.take(), mono_ms);
         peer.missed = 0;
-        peer.judge(mono_ms, options);
+        peer.judge(mono_ms, 0, options);
         let is_back = peer.state == PeerState::Up || !peer.connected;
         debug_assert!(is_back, "a peer is still skipped after it sent a message");
         (skipped, peer.record)
@@ -232,6 +234,23 @@ impl Peers {
         }
     }
 
+    /// Allows every peer to stall for this long, until the given time.
+    pub(crate) fn allow_stall(&mut self, stall_ms: u64, until_mono_ms: u64) {
+        self.stalls.retain(|&(ms, until_ms)| ms > stall_ms || until_ms > until_mono_ms);
+        self.stalls.push((stall_ms, until_mono_ms));
+    }
+
+    /// Whether such a stall is allowed until this time.
+    pub(crate) fn allows_stall(&self, stall_ms: u64, until_mono_ms: u64) -> bool {
+        self.stalls.iter().any(|&(ms, until_ms)| ms >= stall_ms && until_ms >= until_mono_ms)
+    }
+
+    /// The longest stall that is allowed now.
+    #[inline]
+    pub(crate) fn allowed_stall_ms(&self) -> u64 {
+        self.stalls.iter().map(|it| it.0).max().unwrap_or(0)
+    }
+
     /// Records that a request to a peer timed out after `waited_ms`. It does not count if the peer has returned meanwhile
     /// or has just sent a message, because an earlier outage has then lost it.
     pub(crate) fn missed(&mut self, node: NodeId, waited_ms: u32, mono_ms: u64, options: &Options) {
@@ -240,7 +259,7 @@ impl Peers {
             && peer.heard_mono_ms + u64::from(options.ping_interval_ms) <= mono_ms
         {
             peer.missed = peer.missed.saturating_add(1);
-            peer.judge(mono_ms, options);
+            peer.judge(mono_ms, 0, options);
         }
     }
 
@@ -255,7 +274,8 @@ impl Peers {
     pub fn take_overdue(&mut self, mono_ms: u64, options: &Options) -> Vec<NodeId> {
         let limit_ms = u64::from(options.silence_ms) + u64::from(options.request_timeout_ms);
         let newly_overdue = self.by_id.iter_mut().filter_map(|(&node, peer)| {
-            let is_overdue = peer.pinged_mono_ms.is_some_and(|at| mono_ms > at + limit_ms);
+            let is_overdue = peer.state != PeerState::Up
+                && peer.pinged_mono_ms.is_some_and(|at| mono_ms > at + limit_ms);
             let was_overdue = std::mem::replace(&mut peer.is_overdue, is_overdue);
             (is_overdue && !was_overdue).then_some(node)
         });
@@ -408,12 +428,13 @@ impl Peer {
         self.protocol.filter(|_| self.connected)
     }
 
-    fn judge(&mut self, mono_ms: u64, options: &Options) {
+    fn judge(&mut self, mono_ms: u64, allowed_stall_ms: u64, options: &Options) {
+        let extra_ms = if self.state == PeerState::Up { allowed_stall_ms } else { 0 };
         let waited_ms = self.pinged_mono_ms.map_or(0, |at| mono_ms.saturating_sub(at));
         let state = match () {
             () if !self.connected => PeerState::Unreachable,
             () if self.missed >= options.missed_deadlines_max => PeerState::Skipped,
-            () if waited_ms >= u64::from(options.silence_ms) => PeerState::Silent,
+            () if waited_ms >= u64::from(options.silence_ms) + extra_ms => PeerState::Silent,
             () => PeerState::Up,
         };
         if state != self.state {

@@ -60,7 +60,7 @@ impl Peers {
             watched.count() as u64 * 1_000 / u64::from(options.pings_per_second_max.max(1));
         self.pings.interval_ms = u64::from(options.ping_interval_ms).max(least_ms);
         let is_roll_call = !is_small && self.begins_roll_call(mono_ms, options);
-        let mut quiet = Vec::new();
+        let (mut quiet, allowed_stall_ms) = (Vec::new(), self.allowed_stall_ms());
         for (node, peer) in &mut self.by_id {
             let interval_ms = if is_roll_call || is_watched(node, peer) {
                 self.pings.interval_ms
@@ -71,8 +71,10 @@ impl Peers {
                 peer.pinged_mono_ms.get_or_insert_with(|| mono_ms.max(peer.excused_mono_ms));
                 quiet.push(*node);
             }
-            peer.judge(mono_ms, options);
+            peer.judge(mono_ms, allowed_stall_ms, options);
         }
+        // This comes last, because this node may have stalled itself.
+        self.stalls.retain(|&(_, until_ms)| mono_ms < until_ms);
         quiet
     }
 

@@ -23,8 +23,8 @@ pub(super) fn shorten(
 ) -> bool {
     let namespace = request.namespace;
     let Action::Pipeline(programs) = &mut request.action else { return false };
-    // A bulk command or transaction needs a step of its own.
-    if let Some(at) = programs.iter().position(|it| it.is_bulk() || it.is_bulk_transaction()) {
+    // A bulk command or a large program needs a step of its own.
+    if let Some(at) = programs.iter().position(|it| it.is_bulk() || it.is_large()) {
         programs.truncate(at.max(1));
         return true;
     }

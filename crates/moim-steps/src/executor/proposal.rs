@@ -52,6 +52,7 @@ impl Step {
         let is_long = work_ns >= LONG_WORK_NS && self.keys.has_edits();
         if is_long {
             let busy_ms = u32::try_from(work_ns / 1_000_000 * BUSY_FACTOR).unwrap_or(u32::MAX);
+            state.announces_long_work(busy_ms.into());
             for peer in state.peers.connected() {
                 state.send_fence(peer, FenceMessage::Busy(busy_ms));
             }

@@ -43,7 +43,7 @@
 //! | `transaction` | the phases and their transitions, which steps and recoveries share |
 //! | `work` | a request across slots, and its route |
 //! | `parts/state` | the states of a step's parts, and their verdict |
-//! | `parts/bulk` | the parts of an `MSET` or `DEL` on very many slots |
+//! | `parts/bulk` | the parts of a large step |
 //! | `remote_pages` | the pages of a collection on another node |
 //! | `probes` | finding out whether a coordinator is gone |
 //! | `requests` | sending a request to a slot |

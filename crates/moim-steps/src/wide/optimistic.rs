@@ -1,13 +1,16 @@
 //! Runs programs that only read, without locks.
 //!
 //! The step reads its keys, runs the programs, and reads the keys again. If nothing has changed, all values were current
-//! between the two rounds. Otherwise it tries again with the new values, and finally takes locks.
+//! between the two rounds. Otherwise it tries again with the new values, and finally takes locks. A large read
+//! first locks only the keys that have changed (`parts/hot_keys`).
 //!
 //! A locked key is awaited, and does not count as changed. Otherwise the locks of one reader would force the next reader to
 //! lock too, for as long as there are readers.
 
 use bytes::Bytes;
 use moim_commands::Held;
+use moim_protocol::program::BULK_SLOTS;
+use moim_protocol::route::Refusal;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
 use moim_state::node_state::NodeState;
@@ -16,6 +19,7 @@ use super::requests::{Cx, Denial};
 use super::state::Wide;
 use super::step::{Protocol, Step, Verification};
 use super::transaction::Phase;
+use super::work::Work;
 
 /// How often a step reads its keys again before it takes locks.
 const TRIES_MAX: u8 = 3;
@@ -83,8 +87,17 @@ impl Wide {
             return;
         }
         if let Some((key, denial)) = step.denied.pop_first().or(changed) {
-            for work in std::mem::take(&mut step.works) {
-                self.on_denied(work, &key, denial.clone(), cx);
+            for mut work in std::mem::take(&mut step.works) {
+                if matches!(denial, Denial::Changed)
+                    && step.is_single()
+                    && step.keys.len() > BULK_SLOTS
+                {
+                    work.hot_keys.extend(step.verification().changed.drain(..));
+                    work.facts.is_bulk = true;
+                    self.queue_refused(Work { is_alone: true, ..work }, Refusal::HotKeys, cx);
+                } else {
+                    self.on_denied(work, &key, denial.clone(), cx);
+                }
             }
         }
         cx.state.stats.wide_reads += step.works.len() as u64;

@@ -21,11 +21,8 @@ use moim_state::node_state::NodeState;
 
 use crate::delivery::Delivery;
 
-/// The most bytes of a step's encoded writes. The home stores all of them in one entry, which must fit into a frame.
-pub(super) const RECORD_BYTES_MAX: u64 = 55 << 20;
-
-/// The most keys that a step writes in one slot. Its request also names the lock table and the record.
-pub(super) const SLOT_WRITES_MAX: usize = moim_commands::KEYS_MAX - 2;
+/// The most bytes of a step's encoded writes. The home stores all of them in one object.
+pub(super) const RECORD_BYTES_MAX: u64 = 62 << 20;
 
 /// How often a delivery to one slot may fail before it is left to recovery.
 const DELIVERY_FAILURES_MAX: u8 = 3;
@@ -145,11 +142,17 @@ pub(super) fn has_had_no_effect(failed: &Outcome) -> bool {
     )
 }
 
-pub(super) fn record_too_large() -> Outcome {
+/// The most keys of a step in one slot. Its request also names the lock table and the record.
+pub(super) fn slot_keys_max(state: &NodeState) -> usize {
+    state.options.slot_limits(state.feature_level()).keys - 2
+}
+
+pub(super) fn record_too_large(state: &NodeState) -> Outcome {
     outcome_of(Refusal::Other(Reply::error(format!(
-        "{} {RECORD_BYTES_MAX} bytes of changes, and {SLOT_WRITES_MAX} keys in one slot; nothing was changed. \
+        "{} {RECORD_BYTES_MAX} bytes of changes, and {} keys in one slot; nothing was changed. \
          Change fewer keys or elements at once",
-        StepLimit::Record
+        StepLimit::Record,
+        slot_keys_max(state)
     ))))
 }
 

@@ -16,7 +16,7 @@ use moim_state::node_state::NodeState;
 
 use super::delegation::{POLL_MS, Sent, deadline_at};
 use super::queue::Queue;
-use super::requests::{Cx, Denial, record_too_large};
+use super::requests::{Cx, Denial};
 use super::state::Wide;
 use super::step::Step;
 use super::work::{FAILURES_MAX, Mode, Sender, Work};
@@ -55,7 +55,7 @@ impl Wide {
             () => {
                 let sender = Sender::Client(job.origin);
                 let work = Work::new(sender, request, &job.admitted, refused, cx.state);
-                work.count_route(cx.state);
+                cx.state.routes.add(work.route, 1);
                 return self.queue_work(work, cx);
             }
         };
@@ -65,14 +65,7 @@ impl Wide {
     /// Queues a request for a step, here or on a better coordinator.
     pub(super) fn queue_work(&mut self, mut work: Work, cx: &mut Cx<'_>) {
         work.outcome = None;
-        let is_late = work.deadline_mono_ms <= cx.state.now.mono_ms;
-        // The router can still divide a bulk command that has used up its time or its conflicts.
-        if work.facts.exceeds_locks() && (is_late || self.contested.needs_locks(&work, &[])) {
-            work.reroute(Refusal::NeedsLocks(Reason::Conflict), cx.state);
-        }
-        if let Route::Divided(_) = work.route {
-            self.reject_work(work, record_too_large(), cx);
-        } else if is_late {
+        if work.deadline_mono_ms <= cx.state.now.mono_ms {
             let timeout = work.timeout(cx.state);
             self.reject_work(work, timeout, cx);
         } else if let Some(work) = self.delegate(work, cx.state) {

@@ -113,7 +113,7 @@ pub(super) struct Step {
     pub(super) progress_mono_ms: u64,
     /// The number of keys that the step has used, and does not keep until its commit.
     pub(super) freed_keys: usize,
-    /// The edits of a bulk command, between its run and its commit in a later turn.
+    /// The edits of a bulk step, between its run and its commit in a later turn.
     pub(super) edited: Option<Box<moim_commands::Keys>>,
 }
 
@@ -237,7 +237,7 @@ impl Step {
     }
 
     pub(super) fn is_bulk(&self) -> bool {
-        self.works.first().is_some_and(|work| work.is_bulk)
+        self.works.first().is_some_and(|work| work.facts.is_bulk)
     }
 
     pub(super) fn mode(&self) -> Mode {

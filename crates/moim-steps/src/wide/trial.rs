@@ -18,8 +18,8 @@ use moim_protocol::program::{Program, Watched};
 use moim_protocol::rule::WideRule;
 use moim_protocol::wire::submission::{decode_outcome, encode_outcome};
 use moim_state::locks::hidden_edit;
-use moim_state::node_state::NodeState;
 use moim_state::node_state::wake_ups::has_elements;
+use moim_state::node_state::{NodeState, long_work};
 use moim_state::wanted::{self, Wanted};
 
 use super::requests::Cx;
@@ -83,7 +83,9 @@ impl Step {
     fn new_trial(&mut self, limit: usize, state: &NodeState) -> Trial {
         let reads_before_writes = !self.skips_loads();
         let across_slots = |rules| {
-            let rules = Rules { slot: None, reads_before_writes, renames_pages: false, ..rules };
+            let limits = state.options.size_limits();
+            let rules =
+                Rules { slot: None, limits, reads_before_writes, renames_pages: false, ..rules };
             if self.mode() == Mode::Merging { runner::for_merging(rules) } else { rules }
         };
         let mut keys = runner::new_keys(
@@ -234,6 +236,12 @@ impl Wide {
         scripts: &mut dyn ScriptEngine,
         cx: &mut Cx<'_>,
     ) {
+        if cx
+            .state
+            .announces_long_work(long_work::stall_ms(2 * (step.keys.len() + step.freed_keys), 0))
+        {
+            return self.pause(step, cx.state);
+        }
         if let Some(keys) = step.edited.take() {
             return self.begin_commit(step, *keys, Vec::new(), 1, cx);
         }
@@ -269,7 +277,7 @@ impl Wide {
         if self.needs_spare_home(step, cx.state) {
             return self.cancel(step, cx);
         }
-        if step.is_bulk() && step.is_blind() {
+        if step.is_bulk() && step.mode() == Mode::Parts && trial.awaited.is_empty() {
             step.edited = Some(Box::new(trial.keys));
             return self.pause(step, cx.state);
         }

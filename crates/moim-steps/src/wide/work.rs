@@ -15,7 +15,7 @@ use moim_replication::quorums::Origin;
 use moim_state::admitted::AdmittedRequest;
 use moim_state::node_state::{Deadline, NodeState};
 
-use super::parts::bulk::shares_steps;
+use super::parts::bulk::needs_bulk_step;
 use super::probes::owners_of;
 use super::requests::Terms;
 use crate::route_facts;
@@ -73,8 +73,8 @@ pub(crate) struct Work {
     pub(super) route: Route,
     /// Whether its step runs only its first program, because a larger step has met a limit or the program has a staged copy.
     pub(super) is_alone: bool,
-    /// Whether its only program is a bulk command or transaction. That always has a step of its own.
-    pub(super) is_bulk: bool,
+    /// The keys that a bulk step locks before it reads, because other requests keep changing them.
+    pub(super) hot_keys: BTreeSet<Bytes>,
     /// Whether it has waited for a key of another step of this node.
     pub(super) was_blocked: bool,
     /// How often it may still be delegated.
@@ -105,10 +105,7 @@ impl Work {
             .cloned()
             .collect();
         let mut facts = route_facts::across_slots(&request, admitted, state);
-        facts.is_bulk = matches!(programs, [only] if only.is_bulk());
-        facts.is_bulk_transaction =
-            !facts.is_consistent && matches!(programs, [only] if only.is_bulk_transaction());
-        facts.prefers_shared_step = facts.is_bulk && shares_steps(&programs[0]);
+        facts.is_bulk = matches!(programs, [only] if needs_bulk_step(only));
         // A blocking command usually writes nothing.
         facts.has_unfit_owner = facts.kind == Kind::Update
             && !facts.is_consistent
@@ -125,7 +122,6 @@ impl Work {
             // A request never returns to its group, even if the owners have just changed.
             _ => Refusal::Group(refused.unwrap_or(Reason::Owners)),
         });
-        let is_bulk = facts.needs_bulk_step();
         let deadline_mono_ms = admitted.deadline(state).for_wide_step(&request);
         Self {
             sender,
@@ -144,8 +140,8 @@ impl Work {
             deadline_mono_ms,
             facts,
             route: choose(&facts),
-            is_alone: facts.has_staged_copy || is_bulk,
-            is_bulk,
+            is_alone: facts.has_staged_copy || facts.is_bulk,
+            hot_keys: BTreeSet::new(),
             delegations_left: DELEGATIONS_MAX,
             failures: 0,
             conflicts: 0,
@@ -172,13 +168,6 @@ impl Work {
         self.facts.refusal = Some(refusal);
         let previous = std::mem::replace(&mut self.route, choose(&self.facts));
         if self.route != previous {
-            self.count_route(state);
-        }
-    }
-
-    /// Counts the request on its route. The router counts the commands that it divides.
-    pub(super) fn count_route(&self, state: &NodeState) {
-        if !matches!(self.route, Route::Divided(_)) {
             state.routes.add(self.route, 1);
         }
     }

@@ -34,6 +34,8 @@ pub enum FenceMessage {
     Pulse(ClockReading, Vec<NodeId>, Option<u32>),
     /// The sender may be silent for this many milliseconds, because it has begun a large step.
     Busy(u32),
+    /// A large step is about to begin, which may stall any node for this many milliseconds. It needs feature level 7.
+    LongWork(u32),
     /// A message about a node that has stalled.
     Late(LateMessage),
     /// A message between a client's node and a leader. Any other receiver passes it on.
@@ -87,7 +89,7 @@ pub struct VoteLoss {
 impl FenceMessage {
     /// Whether the message describes the sender's state or links, and so belongs to no group.
     pub fn is_about_sender(&self) -> bool {
-        matches!(self, Self::Pulse(..) | Self::Busy(_) | Self::Late(_))
+        matches!(self, Self::Pulse(..) | Self::Busy(_) | Self::LongWork(_) | Self::Late(_))
     }
 }
 

@@ -1,10 +1,10 @@
-//! Chooses the home slot of a transaction, and the commands of its main step.
+//! Chooses the home slot of a transaction in a `siblings` namespace, and the commands of its main step.
 
 use std::collections::BTreeSet;
 
-use moim_commands::{Flag, KEYS_MAX, WRITTEN_ELEMENTS_MAX};
+use moim_commands::Flag;
 
-use super::{Execution, Item, Kind};
+use super::{Execution, Kind};
 use crate::divided::split::Split;
 use crate::order::LaneId;
 use crate::session::Watched;
@@ -22,21 +22,11 @@ impl Execution<'_> {
         });
         if watched.is_empty() {
             let first = used.next()?;
-            return first.filter(|_| used.all(|lane| lane == first) && !self.is_bulk_load());
+            return first.filter(|_| used.all(|lane| lane == first));
         }
         let used: BTreeSet<LaneId> = used.flatten().collect();
-        let lanes = || watched.iter().map(|it| self.scope_of(it.namespace, &it.key));
+        let lanes = || watched.iter().map(|it| self.connection.lane_of(it.namespace, &it.key));
         lanes().find(|lane| used.contains(lane)).or_else(|| lanes().next())
-    }
-
-    /// Whether the transaction adds too many elements for one step, and uses several slots. It is then divided instead of
-    /// rejected, because libraries such as redis-py wrap every pipeline in a transaction.
-    fn is_bulk_load(&self) -> bool {
-        let mut lanes = self.items.iter().flat_map(|item| {
-            item.keys().into_iter().map(|key| self.connection.lane_of(item.template.namespace, key))
-        });
-        self.items.iter().map(Item::added_elements).sum::<u64>() > WRITTEN_ELEMENTS_MAX
-            && lanes.next().is_some_and(|first| lanes.any(|lane| lane != first))
     }
 
     /// The commands of the main step, each with its division if only some of its keys belong there. Also returns whether
@@ -44,7 +34,8 @@ impl Execution<'_> {
     pub(super) fn main_step(&self, home: LaneId) -> (Vec<(usize, Option<Split>)>, bool) {
         let guests = self.guests(home);
         let belongs = |key: &[u8]| {
-            self.scope_of(home.0, key) == home || guests.as_ref().is_none_or(|it| it.contains(key))
+            self.connection.lane_of(home.0, key) == home
+                || guests.as_ref().is_none_or(|it| it.contains(key))
         };
         let is_local = self.items.iter().all(|it| {
             matches!(it.kind, Kind::Keyless | Kind::Connection) || it.kind == Kind::Slot(home)
@@ -54,7 +45,7 @@ impl Execution<'_> {
         // A script may use keys that it does not name, and a listing depends on all keys.
         let (mut is_home_blocked, has_guests) =
             (false, guests.as_ref().is_none_or(|it| !it.is_empty()));
-        let (mut members, mut named, mut is_whole) = (Vec::new(), BTreeSet::<&[u8]>::new(), true);
+        let (mut members, mut is_whole) = (Vec::new(), true);
         for (at, item) in self.items.iter().enumerate().filter(|(_, item)| item.reply.is_none()) {
             let keys = item.keys();
             let is_here = item.template.namespace == home.0;
@@ -70,7 +61,6 @@ impl Execution<'_> {
                 || (is_script && is_home_blocked)
                 || (is_listing && !blocked.is_empty());
             if touches && !must_wait && item.kind != Kind::Connection {
-                named.extend(keys.iter().filter(|key| belongs(key)));
                 let is_divided = !keys.iter().all(|key| belongs(key));
                 members.push((
                     at,
@@ -87,7 +77,7 @@ impl Execution<'_> {
                     .extend(keys.into_iter().filter(|_| is_here || item.kind == Kind::Connection));
             }
         }
-        if named.len() > KEYS_MAX { (Vec::new(), false) } else { (members, is_whole) }
+        (members, is_whole)
     }
 
     /// The keys of other slots that the main step uses, because a command that cannot be divided ties them to the home
@@ -103,7 +93,7 @@ impl Execution<'_> {
                     continue;
                 }
                 let (keys, is_home) =
-                    (item.keys(), |key: &[u8]| self.scope_of(home.0, key) == home);
+                    (item.keys(), |key: &[u8]| self.connection.lane_of(home.0, key) == home);
                 if keys.iter().any(|key| is_home(key) || guests.contains(key)) {
                     guests.extend(keys.into_iter().filter(|key| !is_home(key)));
                 }

@@ -1,11 +1,10 @@
-//! Transactions that are more than one program. Where programs may span slots, a whole namespace counts as one slot here,
-//! until a step turns out to be too large ([`Division`]).
+//! Transactions that take several requests, because some of their commands cannot be part of a program.
 //!
-//! Such a transaction has a *main step*: all of its commands on the *home* slot. That is the slot of the watched keys, or
-//! else the only slot that the transaction uses. The main step runs first and compares the watched keys, so a transaction
-//! that loses has done nothing. The other commands follow in their order, and neighbours on one slot form one step.
+//! Such a transaction has a *main step* with all its commands on keys. That step runs first and compares the watched keys, so
+//! a transaction that loses has done nothing. Commands without keys, such as `INFO`, follow in their order.
 //!
-//! So commands without keys, such as `INFO` or `SELECT`, never divide the step of a transaction on one slot.
+//! In a `siblings` namespace the main step has only the commands on the *home* slot. That is the slot of the watched keys, or
+//! else the only slot that the transaction uses. Of the other commands, neighbours on one slot form one step.
 
 mod home;
 mod rest;
@@ -15,9 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use moim_commands::program::{NoScripts, ScriptCall, Unfinished, keys_of, reply_too_large};
-use moim_commands::{
-    Arguments, EncodedReply, Flag, Held, KEYS_MAX, Keys, OwnedArguments, Refusal, Reply,
-};
+use moim_commands::{Arguments, EncodedReply, Flag, Held, Keys, OwnedArguments, Refusal, Reply};
 use moim_core::NamespaceId;
 use moim_core::sort::CompactSort as _;
 use moim_protocol::Request;
@@ -25,10 +22,10 @@ use moim_protocol::api::Action;
 use moim_protocol::outcome::outcome_of;
 use moim_protocol::route::Reason;
 
+use super::atomic;
 use crate::answer::{Shape, mismatch};
 use crate::call::run_at_once;
 use crate::divided::across::Writes;
-use crate::divided::atomic;
 use crate::divided::split::Split;
 use crate::keyspace::Walk;
 use crate::keyspace::counts::Population;
@@ -36,7 +33,7 @@ use crate::order::LaneId;
 use crate::program::rules_of;
 use crate::session::Watched;
 use crate::table::Command;
-use crate::{Connection, Plan, Role, code_of, oversized, route, script};
+use crate::{Connection, Plan, Role, code_of, route, script};
 
 /// How long `EXEC` may run before other connections get a turn. Commands that ask no other node never wait by themselves.
 const AT_ONCE: Duration = Duration::from_millis(1);
@@ -48,15 +45,6 @@ const LISTED_KEYS_MAX: u64 = 10_000;
 
 /// The most such listings in a step. Each can take one of the rounds of its program.
 const LISTINGS_MAX: usize = 16;
-
-/// The keys that share a step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Division {
-    /// All keys that one program may use together.
-    ByScope,
-    /// The keys of one slot. Each step then needs no wide step.
-    BySlot,
-}
 
 /// How a queued command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,16 +83,6 @@ impl Item {
         }
     }
 
-    fn added_elements(&self) -> u64 {
-        super::added_elements(self.row, self.command.borrow())
-    }
-
-    /// Whether a step in this namespace may run before the command without changing any result.
-    fn is_independent_of(&self, namespace: NamespaceId) -> bool {
-        !atomic::uses_keys(self)
-            || (self.kind != Kind::Connection && self.template.namespace != namespace)
-    }
-
     fn writes(&self) -> bool {
         self.row.has(Flag::WRITE) || self.text.is_some()
     }
@@ -126,22 +104,19 @@ pub(crate) async fn run(
     connection: &Connection,
     commands: Vec<OwnedArguments>,
     watched: Vec<Watched>,
-    division: Division,
 ) -> Reply {
     let before = connection.request(&[], Action::Get);
     let mut execution = Execution {
         connection,
-        division: Division::ByScope,
         items: Vec::new(),
         reply_bytes: 0,
         since: connection.router.node.uptime(),
     };
-    if let Err(reply) = execution.run_main_step(commands, watched, division).await {
+    if let Err(reply) = execution.run_main_step(commands, watched).await {
         execution.use_template(&before);
         return reply;
     }
     execution.run_rest(execution.items.len()).await;
-    execution.count_if_divided();
     Reply::Array(
         execution.items.into_iter().map(|item| item.reply.unwrap_or_else(mismatch)).collect(),
     )
@@ -149,7 +124,6 @@ pub(crate) async fn run(
 
 struct Execution<'a> {
     connection: &'a Connection,
-    division: Division,
     items: Vec<Item>,
     reply_bytes: usize,
     since: Duration,
@@ -161,7 +135,6 @@ impl Execution<'_> {
         &mut self,
         commands: Vec<OwnedArguments>,
         watched: Vec<Watched>,
-        division: Division,
     ) -> Result<(), Reply> {
         self.compare(&watched).await?;
         for command in commands {
@@ -169,30 +142,21 @@ impl Execution<'_> {
             let item = self.prepare(command).await?;
             self.items.push(item);
         }
-        let atomic = atomic::members(self.connection, &self.items, &watched)?;
+        let namespace = atomic::database(&self.items, &watched)?;
         self.place_reads().await?;
-        if division == Division::ByScope
-            && let Some(replies) = super::whole::run(self.connection, &self.items, &watched).await
-        {
+        if let Some(replies) = super::whole::run(self.connection, &self.items, &watched).await {
             for (at, reply) in replies? {
                 self.answer(at, reply);
             }
             return Ok(());
         }
-        if let Some(mut members) = atomic {
-            members.retain(|&at| self.items[at].reply.is_none());
-            return self.run_atomic_step(members, watched).await;
+        let Some(namespace) = namespace else { return Ok(()) };
+        if atomic::is_divided(self.connection, namespace, &self.items) {
+            self.count_if_divided();
+            return self.run_home_step(&watched).await;
         }
-        if division == Division::BySlot || self.has_too_many_keys(&watched) {
-            self.divide_by_slot();
-        }
-        match self.run_home_step(&watched).await {
-            Err(error) if oversized::limit_of(&error).is_some() && self.divide_by_slot() => {
-                self.compare(&watched).await?;
-                self.run_home_step(&watched).await
-            }
-            result => result,
-        }
+        let members = atomic::members(self.connection, namespace, &self.items, &watched)?;
+        self.run_atomic_step(members, watched).await
     }
 
     /// Keeps the reads that only a connection can run from seeing later writes. Short listings join the step. Other reads run now if
@@ -252,56 +216,20 @@ impl Execution<'_> {
         counts.map(|counts| Population::of(&counts, now_ms).keys)
     }
 
-    fn scope_of(&self, namespace: NamespaceId, key: &[u8]) -> LaneId {
-        match self.division {
-            Division::ByScope => self.connection.scope_of(namespace, key),
-            Division::BySlot => self.connection.lane_of(namespace, key),
-        }
-    }
-
-    /// Whether a transaction with watched keys names more keys in their namespace than one step may.
-    fn has_too_many_keys(&self, watched: &[Watched]) -> bool {
-        let Some(home) = self.home(watched).filter(|_| !watched.is_empty()) else { return false };
-        let items = self.items.iter().filter(|it| it.template.namespace == home.0);
-        let keys: BTreeSet<&[u8]> =
-            items.flat_map(Item::keys).chain(watched.iter().map(|it| &*it.key)).collect();
-        keys.len() > KEYS_MAX
-    }
-
     /// Counts a transaction whose keys did not fit into one step.
     fn count_if_divided(&self) {
         let kinds = self.items.iter().map(|it| it.kind);
         let mut scopes = kinds.filter(|it| matches!(it, Kind::Slot(_) | Kind::Wide));
-        if self.division == Division::BySlot {
-            self.connection.count_divided(Reason::Size);
-        } else if scopes.next().is_some_and(|first| scopes.any(|it| it != first)) {
+        if scopes.next().is_some_and(|first| scopes.any(|it| it != first)) {
             self.connection.count_divided(Reason::Namespace);
         }
     }
 
-    /// Switches to [`Division::BySlot`]. Returns false if that changes no step.
-    fn divide_by_slot(&mut self) -> bool {
-        self.division = Division::BySlot;
-        let mut has_changed = false;
-        for item in &mut self.items {
-            let Kind::Slot(LaneId(namespace, None)) = item.kind else { continue };
-            let lanes: BTreeSet<_> =
-                item.keys().iter().map(|key| self.connection.lane_of(namespace, key)).collect();
-            item.kind = match lanes.first() {
-                None => Kind::Keyless,
-                Some(&lane) if lanes.len() == 1 => Kind::Slot(lane),
-                Some(_) => Kind::Wide,
-            };
-            has_changed = true;
-        }
-        has_changed
-    }
-
-    /// The main step in an available namespace.
+    /// The main step in a `siblings` namespace.
     async fn run_home_step(&mut self, watched: &[Watched]) -> Result<(), Reply> {
         let home = self.home(watched);
         let (members, is_whole) = home.map_or((Vec::new(), true), |home| self.main_step(home));
-        let is_home = |it: &Watched| Some(self.scope_of(it.namespace, &it.key)) == home;
+        let is_home = |it: &Watched| Some(self.connection.scope_of(it.namespace, &it.key)) == home;
         let is_protected = is_whole && watched.iter().all(is_home);
         if !watched.is_empty() && !is_protected {
             self.connection.client.note_unprotected_watch(watched[0].namespace);
@@ -319,7 +247,7 @@ impl Execution<'_> {
         let is_wide =
             members.iter().any(|(at, split)| split.is_none() && self.items[*at].kind == Kind::Wide);
         let mut plan = self.plan(&members, watched);
-        let reply = if is_wide && !self.connection.may_span(home.0) {
+        let reply = if is_wide {
             plan.run_across(self.connection, Writes::Home(home)).await
         } else {
             plan.run(self.connection).await
@@ -337,7 +265,7 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// The main step in a consistent namespace. Without commands, the comparison of the watched keys was that step.
+    /// The main step in any other namespace. Without commands, the comparison of the watched keys was that step.
     async fn run_atomic_step(
         &mut self,
         members: Vec<usize>,
@@ -358,12 +286,13 @@ impl Execution<'_> {
     /// Compares the watched keys, slot by slot, before any command has an effect.
     async fn compare(&self, watched: &[Watched]) -> Result<(), Reply> {
         let node = &self.connection.router.node;
-        let mut sorted: Vec<_> =
-            watched.iter().map(|it| (self.scope_of(it.namespace, &it.key), it)).collect();
+        let mut sorted: Vec<_> = watched
+            .iter()
+            .map(|it| (self.connection.scope_of(it.namespace, &it.key), it))
+            .collect();
         sorted.compact_sort_by_key(|(LaneId(namespace, slot), _)| (*namespace, *slot));
         let pattern = self.connection.request(&[], Action::Get);
-        let slots =
-            sorted.chunk_by(|one, other| one.0 == other.0).flat_map(|slot| slot.chunks(KEYS_MAX));
+        let slots = sorted.chunk_by(|one, other| one.0 == other.0);
         let requests: Vec<Request> = slots
             .map(|slot| {
                 let template = Request { namespace: slot[0].0.0, ..pattern.clone() };

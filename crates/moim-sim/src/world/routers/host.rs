@@ -46,7 +46,6 @@ pub(super) struct SimulatedHost {
     lent: RefCell<Option<(Node, Now)>>,
     /// The inputs that the node has yet to get.
     pub(super) inputs: RefCell<Vec<Input>>,
-    pub(super) has_wide_steps: Cell<bool>,
     callbacks: RefCell<BTreeMap<u64, Callback>>,
     requests: Cell<u64>,
     reply_token: Cell<Option<Token>>,
@@ -192,10 +191,6 @@ impl Host for SimulatedHost {
 
     fn spawn(&self, task: LocalFuture<'static, ()>) {
         self.tasks.borrow_mut().push((Arc::new(Woken(AtomicBool::new(true))), task));
-    }
-
-    fn allows_wide_steps(&self) -> bool {
-        self.has_wide_steps.get()
     }
 
     fn compile(&self, _script: &[u8]) -> Result<(), Reply> {

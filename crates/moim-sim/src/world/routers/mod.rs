@@ -53,8 +53,6 @@ pub(crate) struct Routers {
     pub(crate) settings: Settings,
     /// Whether their timers fire. Without timers, blocked clients rely on wake-ups alone.
     pub(crate) has_timers: bool,
-    /// Whether they use wide steps. Otherwise they divide each command across slots.
-    pub(crate) has_wide_steps: bool,
     /// The number of their requests that have failed.
     pub(crate) failures: u64,
     /// When a request of a router last ended, in microseconds.
@@ -69,18 +67,11 @@ impl Default for Routers {
             output_bytes_max: 64 << 20,
             buffers_bytes_max: 1 << 30,
             dbsize_keys_max: 1_000_000,
-            transaction_bytes_max: 16 << 20,
+            transaction_bytes_max: 64 << 20,
             loaded_bytes_max: 128 << 20,
             long_timeout_ms: 10_000,
         };
-        Self {
-            by_node: BTreeMap::new(),
-            settings,
-            has_timers: true,
-            has_wide_steps: true,
-            failures: 0,
-            answered_us: 0,
-        }
+        Self { by_node: BTreeMap::new(), settings, has_timers: true, failures: 0, answered_us: 0 }
     }
 }
 
@@ -237,7 +228,6 @@ impl World {
             return self.plan_pass(node, (now_us + 1).next_multiple_of(STALL_US));
         }
         let (host, has_timers) = (Rc::clone(&running.host), self.routers.has_timers);
-        host.has_wide_steps.set(self.routers.has_wide_steps);
         host.lend(server.node.take().expect("a crash ends the router"), server.now(now_us), now_us);
         for (id, outcome, token) in running.outcomes.drain(..) {
             host.conclude(id, outcome, token);

@@ -22,16 +22,10 @@ const KEYS: usize = 4;
 /// A sequence has each template of its family this often.
 const REPETITIONS: usize = 6;
 
-/// A namespace, and whether the routers may use wide steps in it.
-struct Configuration {
-    policy: Namespace,
-    has_wide_steps: bool,
-}
-
 /// Commands that a configuration either supports or does not. Each family has keys of its own.
 struct Family {
     name: &'static str,
-    is_supported: fn(&Configuration) -> bool,
+    is_supported: fn(&Namespace) -> bool,
     /// Commands with `|` between them. `@a`, `@b` and `@c` are different keys, `#` is a new
     /// number, and `HERE` is the namespace.
     templates: &'static [&'static str],
@@ -40,7 +34,7 @@ struct Family {
 /// In a `siblings` namespace an overwrite adds a sibling, so these commands delete its key first.
 const STRINGS: Family = Family {
     name: "strings",
-    is_supported: |it| it.has_wide_steps || !it.policy.is_consistent(),
+    is_supported: |_| true,
     templates: &[
         "del @a|set @a #",
         "del @a @b|mset @a # @b #",
@@ -64,16 +58,16 @@ const STRINGS: Family = Family {
     ],
 };
 
-/// A consistent namespace without wide steps still runs these commands, slot by slot.
+/// With `key_by_key`, these commands take their keys separately.
 const SEPARATE_KEYS: Family = Family {
     name: "separate",
-    is_supported: |it| it.policy.conflict == Conflict::Lww,
+    is_supported: |it| it.conflict == Conflict::Lww,
     templates: &["mset @a # @b # @a #", "mget @a @b @c @a", "del @a @b", "exists @a @b @c"],
 };
 
 const COLLECTIONS: Family = Family {
     name: "collections",
-    is_supported: |it| it.policy.conflict == Conflict::Lww && (STRINGS.is_supported)(it),
+    is_supported: |it| it.conflict == Conflict::Lww,
     templates: &[
         "rpush @a:l # # #",
         "lmove @a:l @b:l left right",
@@ -106,7 +100,7 @@ const COLLECTIONS: Family = Family {
 
 const SCRIPTS: Family = Family {
     name: "scripts",
-    is_supported: |it| it.policy.conflict == Conflict::Lww && it.has_wide_steps,
+    is_supported: |it| it.conflict == Conflict::Lww,
     templates: &[
         "eval 'incr @a;incr @b' 2 @a @b",
         "eval 'get @a;set @b $' 2 @a @b|del @b",
@@ -117,20 +111,19 @@ const SCRIPTS: Family = Family {
 /// Each template leaves the other namespace empty.
 const NAMESPACES: Family = Family {
     name: "namespaces",
-    is_supported: |it| !it.policy.is_consistent(),
+    is_supported: |it| !it.is_consistent(),
     templates: &[
         "incrby @a #|pexpireat @a 4100000000000",
-        "move @a 9|exists @a|select 9|incr @a|move @a HERE|select HERE",
-        "del @b|copy @a @b db 9|select 9|move @b HERE|select HERE",
+        "del @b|copy @a @b db 9|select 9|incr @b|copy @b @b db HERE|del @b|select HERE|get @b",
     ],
 };
 
 const FAMILIES: [Family; 5] = [STRINGS, SEPARATE_KEYS, COLLECTIONS, SCRIPTS, NAMESPACES];
 
 /// The presets of `moim namespace create`, and the other namespaces that have routes of their own.
-fn configurations() -> Vec<Configuration> {
+fn configurations() -> Vec<Namespace> {
     let named = Namespace::new;
-    let policies = [
+    vec![
         Namespace { sloppy: true, ..named("sessions") },
         Namespace { sloppy: true, conflict: Conflict::Siblings, ..named("baskets") },
         Namespace { when_full: WhenFull::Evict, max_bytes: Some(1 << 30), ..named("cache") },
@@ -138,11 +131,8 @@ fn configurations() -> Vec<Configuration> {
         Namespace { slots: Slots::One, ..named("queue") }.consistent(),
         named("strict"),
         named("consistent").consistent(),
-    ];
-    // A server divides a command in the same way if it is too large for a wide step.
-    let divided = [named("divided"), named("divided-consistent").consistent()];
-    let with = |has_wide_steps| move |policy| Configuration { policy, has_wide_steps };
-    policies.into_iter().map(with(true)).chain(divided.into_iter().map(with(false))).collect()
+        Namespace { key_by_key: Some(true), ..named("divided-consistent") }.consistent(),
+    ]
 }
 
 impl Family {
@@ -220,10 +210,9 @@ fn compare_on(servers: usize, shards: &[usize]) {
         world.common.options.log_bytes_max = Some(Options::DEFAULT.log_bytes());
         assert!(poll(&mut world, 60, World::is_ready), "{}", world.unready());
         for configuration in configurations() {
-            let policy = create(&mut world, configuration.policy.clone());
-            world.routers.has_wide_steps = configuration.has_wide_steps;
+            let policy = create(&mut world, configuration);
             for (family, expected) in FAMILIES.iter().zip(&expected) {
-                if !(family.is_supported)(&configuration) {
+                if !(family.is_supported)(&policy) {
                     continue;
                 }
                 let transcript = family.play(&mut world, &policy);

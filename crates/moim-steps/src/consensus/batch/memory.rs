@@ -51,7 +51,7 @@ impl Batch {
             room_bytes = left_bytes.unwrap_or(room_bytes);
             left_bytes.is_some()
         });
-        self.wanted.undeclared.truncate(moim_commands::KEYS_MAX / usize::from(CARRIED_PART));
+        self.wanted.undeclared.truncate(moim_commands::SMALL_KEYS_MAX / usize::from(CARRIED_PART));
     }
 
     /// Starts to load the collections that the last run on `keys` has lacked. That run's other values took `kept_bytes`.

@@ -1,9 +1,9 @@
-//! Commits a *bulk command*, which is an `MSET`, `DEL` or `UNLINK` on very many slots. A large
-//! transaction that only overwrites commits in the same way.
+//! Commits a *bulk step*. It has one large program, or one `MSET`, `DEL` or `UNLINK` on very many slots.
 //!
-//! Each group gets several small parts, so it serves other requests between them. The coordinator
-//! reads no key, and the parts count the deleted keys. Concurrent writes therefore cause no
-//! conflict. A part that meets a lock is sent again, while the other parts stay prepared.
+//! Each group gets several small parts, so it serves other requests between them. A step that only
+//! overwrites or deletes is *blind*: the coordinator reads no key, and the parts count the deleted
+//! keys. Concurrent writes therefore cause no conflict. A blind part that meets a lock is sent
+//! again, while the other parts stay prepared.
 
 use bytes::Bytes;
 use moim_commands::program::Access;
@@ -12,12 +12,16 @@ use moim_core::maps::{SlabMap, VecMap};
 use moim_core::ring::Slot;
 use moim_protocol::program::Program;
 use moim_protocol::scope::GroupId;
-use moim_state::locks::KeyWrite;
 use moim_state::node_state::NodeState;
 
-/// A part takes no further slot if its writes would exceed this many bytes. Each write counts at least [`WRITE_BYTES_MIN`].
+use crate::wide::requests::slot_keys_max;
+
+/// A part takes no further slot if it would exceed this many bytes. Each key counts at least [`KEY_BYTES_MIN`].
 const PART_BYTES: u64 = 512 << 10;
-const WRITE_BYTES_MIN: u64 = 512;
+const KEY_BYTES_MIN: u64 = 512;
+
+/// The most bytes of a part, which is stored as one value. Only a part with a single slot gets that large.
+const PART_BYTES_MAX: u64 = 24 << 20;
 
 /// The parts in flight have about this many bytes, so that no request spends its timeout in a queue.
 const FLIGHT_BYTES: u64 = 2 * PART_BYTES;
@@ -27,7 +31,7 @@ const FLIGHT_BYTES: u64 = 2 * PART_BYTES;
 const RETRIES_MAX: u8 = 40;
 const YIELDING_RETRIES_MAX: u8 = 5;
 
-/// The state of a step that runs a bulk command.
+/// The state of a bulk step.
 #[derive(Debug)]
 pub(in crate::wide) struct Bulk {
     /// The number of each slot's part within its group.
@@ -38,20 +42,28 @@ pub(in crate::wide) struct Bulk {
 }
 
 impl Bulk {
-    pub(super) fn new(
-        writes: &[KeyWrite],
+    /// Divides keys, each with the bytes of its write. Returns `None` if one slot is too large for a part.
+    pub(super) fn new<'key>(
+        keys: impl Iterator<Item = (&'key Bytes, u64)>,
         is_blind: bool,
         group_of: impl Fn(Slot) -> GroupId,
-    ) -> Self {
-        let mut sizes = SlabMap::<Slot, u64>::new();
-        for write in writes {
-            *sizes.entry(Slot::of_key(&write.key)).or_default() +=
-                write.bytes().max(WRITE_BYTES_MIN);
+        state: &NodeState,
+    ) -> Option<Self> {
+        let mut sizes = SlabMap::<Slot, (usize, u64)>::new();
+        let keys_max = slot_keys_max(state);
+        for (key, bytes) in keys {
+            let (slot_keys, slot_bytes) = sizes.entry(Slot::of_key(key)).or_default();
+            *slot_keys += 1;
+            *slot_bytes += bytes;
+            if *slot_keys > keys_max || *slot_bytes > PART_BYTES_MAX {
+                return None;
+            }
         }
         let mut last_parts = VecMap::<GroupId, (usize, u64)>::new();
         let mut numbers = SlabMap::new();
         let mut largest_bytes = 1;
-        for (slot, slot_bytes) in sizes {
+        for (slot, (slot_keys, slot_bytes)) in sizes {
+            let slot_bytes = slot_bytes.max(slot_keys as u64 * KEY_BYTES_MIN);
             let (number, bytes) = last_parts.entry(group_of(slot)).or_default();
             if *bytes + slot_bytes > PART_BYTES {
                 *number += 1;
@@ -62,7 +74,7 @@ impl Bulk {
             numbers.insert(slot, *number);
         }
         let calls_max = usize::try_from(FLIGHT_BYTES.div_ceil(largest_bytes)).unwrap_or(1);
-        Self { numbers, calls_max, is_blind }
+        Some(Self { numbers, calls_max, is_blind })
     }
 
     pub(super) fn number_of(&self, slot: Slot) -> usize {
@@ -70,10 +82,12 @@ impl Bulk {
     }
 }
 
-/// Whether a command is better off as an ordinary request. Concurrent `MSET`s of the same keys then share one step, instead of
-/// aborting each other.
-pub(in crate::wide) fn shares_steps(program: &Program) -> bool {
-    program.access() == Access::Overwrite && program.code.weight() as u64 <= FLIGHT_BYTES
+/// Whether a program gets a bulk step. A small `MSET` does not. Concurrent `MSET`s of the same keys then share one step, instead
+/// of aborting each other.
+pub(in crate::wide) fn needs_bulk_step(program: &Program) -> bool {
+    let shares_steps =
+        || program.access() == Access::Overwrite && program.code.weight() as u64 <= FLIGHT_BYTES;
+    program.is_large() || (program.is_bulk() && !shares_steps())
 }
 
 /// How often a part with these conflicts is sent again.

@@ -28,7 +28,7 @@ const HOT_CONFLICTS: u8 = 2;
 /// The requests of a refused step are divided among at least this many steps.
 const DIVISOR: usize = 4;
 
-/// A bulk command waits this many default timeouts for other commands on its keys.
+/// A bulk step waits this many default timeouts for other commands on its keys.
 const TURN_TIMEOUTS: u64 = 3;
 
 impl Wide {
@@ -42,11 +42,6 @@ impl Wide {
                 Some(PartReply::Prepared) => {}
                 _ => can_retry = false,
             }
-        }
-        // A transaction cannot be divided, so it must keep enough time for locking each slot.
-        if step.works.iter().any(|it| it.facts.is_bulk_transaction && it.conflicts > 0) {
-            let reason = if can_retry { Reason::Conflict } else { Reason::Owners };
-            return self.lock_instead(step, reason, cx);
         }
         // A busy node can miss a timeout, which leaves an abort record. Locking each slot would
         // make that node much busier.
@@ -70,6 +65,7 @@ impl Wide {
         let named = |work: &Work| work.keys.iter().find_map(|key| conflicts.get_key_value(key));
         // Any script may have found a key that no request names.
         let is_named = step.works.iter().any(|work| named(work).is_some());
+        let is_blind = step.is_blind();
         let step_works_max = step.works.len().div_ceil(DIVISOR);
         for mut work in std::mem::take(&mut step.works) {
             let conflict = if is_named { named(&work) } else { conflicts.first_key_value() };
@@ -79,12 +75,13 @@ impl Wide {
             };
             work.conflicts += match holder {
                 Some(_) if awaits_its_turn(&work, cx.state) => 0,
-                // The router must still have time to divide the command.
-                Some(_) if work.facts.exceeds_locks() => CONFLICTS_MAX,
                 _ => 1,
             };
             if work.is_long_pipeline() {
                 self.avoid_conflicts(&mut work, &conflicts, cx.state);
+            }
+            if work.facts.is_bulk && !is_blind {
+                work.hot_keys.extend(conflicts.keys().cloned());
             }
             if let Some(holder) = holder {
                 let busy = Denial::Busy(holder, KeySet::of(std::slice::from_ref(key)));
@@ -131,8 +128,8 @@ impl Wide {
     }
 }
 
-/// Whether a bulk command that has met a lock waits for it, without counting a conflict. Too many conflicts would divide it.
+/// Whether a bulk step that has met a lock waits for it, without counting a conflict. Locking all its slots would take longer.
 fn awaits_its_turn(work: &Work, state: &NodeState) -> bool {
     let wait_ms = TURN_TIMEOUTS * u64::from(state.options.request_timeout_ms);
-    work.is_bulk && state.now.mono_ms < work.started_mono_ms + wait_ms
+    work.facts.is_bulk && state.now.mono_ms < work.started_mono_ms + wait_ms
 }

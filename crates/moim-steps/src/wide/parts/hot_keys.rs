@@ -1,10 +1,11 @@
-//! Lets a long pipeline commit in parts, although other clients keep changing some of its keys.
+//! Lets a long pipeline or a bulk step commit in parts, although other clients keep changing some of its keys.
 //!
 //! The step locks only those keys before it reads. Each part takes over the locks of its keys when it is prepared. The locks
 //! only prevent conflicts: the groups still check all reads, so a recovery may remove a lock at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use moim_core::ring::Slot;
 use moim_protocol::api::Action;
 use moim_state::node_state::NodeState;
@@ -57,7 +58,7 @@ impl Contested {
         if work.is_long_pipeline() {
             return work.conflicts >= PIPELINE_CONFLICTS_MAX;
         }
-        work.conflicts >= CONFLICTS_MAX || (!work.is_bulk && self.has_any(hashes))
+        work.conflicts >= CONFLICTS_MAX || (!work.facts.is_bulk && self.has_any(hashes))
     }
 
     fn has_any(&self, hashes: &[u64]) -> bool {
@@ -74,14 +75,18 @@ impl Contested {
         }
     }
 
-    /// Asks for the locks of the contested keys, if the step has not begun and commits a long pipeline in parts.
+    /// Asks for the locks of the hot keys, if the step has not begun and commits in parts.
     pub(in crate::wide) fn lock_hot_keys(&self, step: &mut Step) {
-        if step.mode() != Mode::Parts || step.rounds > 0 || self.0.is_empty() {
+        if step.mode() != Mode::Parts || step.rounds > 0 {
             return;
         }
-        let Some(work) = step.works.iter().find(|it| it.is_long_pipeline()) else { return };
-        let hot = step.unlocked.iter().filter(|key| self.has_any(&[work.key_hash(key)]));
-        let hot: BTreeSet<_> = hot.cloned().collect();
+        let mut hot = step.works.first().map_or_default(|it| it.hot_keys.clone());
+        if let Some(work) = step.works.iter().find(|it| it.is_long_pipeline())
+            && !self.0.is_empty()
+        {
+            let is_contested = |key: &&Bytes| self.has_any(&[work.key_hash(key)]);
+            hot.extend(step.unlocked.iter().filter(is_contested).cloned());
+        }
         if let Some(first) = hot.first() {
             step.txn.lock.home = Slot::of_key(first);
         }

@@ -30,7 +30,8 @@ impl Step {
         // Notifications and the report for a caching client name the keys that a deletion has found.
         let needs_only_count = self.is_bulk() && state.notifier(self.txn.terms.namespace).is_none();
         programs.all(|it| {
-            it.access() == Access::Overwrite || (needs_only_count && it.code.caller.is_none())
+            it.access() == Access::Overwrite
+                || (needs_only_count && it.code.caller.is_none() && it.is_bulk())
         }) && !state.notifier(self.txn.terms.namespace).is_some_and(|it| it.classes.need_reads())
     }
 
@@ -54,14 +55,11 @@ impl Step {
         let bytes = writes.iter().map(KeyWrite::bytes).sum::<u64>()
             + self.keys.keys().map(|key| key.len() as u64).sum::<u64>();
         let size = Size { keys: self.keys.len(), bytes: bytes.try_into().unwrap_or(usize::MAX) };
-        if !size.fits_group() && !self.is_bulk() {
-            return Err(Reason::Size);
-        }
         if has_writes && state.is_any_full() {
             return Err(Reason::Owners);
         }
         // Such a command was rejected, whatever its keys hold.
-        if self.is_bulk() && !has_writes {
+        if self.is_bulk() && self.is_blind() && !has_writes {
             self.keys.clear();
         }
         let voting = self.txn.terms.voting;
@@ -69,20 +67,27 @@ impl Step {
             let partition = state.partitions_in_force().of(slot);
             state.placement.group_of(Place { partition, namespace }, voting)
         };
-        let bulk = self.is_bulk().then(|| Bulk::new(&writes, self.is_blind(), group_of));
+        let loaded = writes.iter().filter_map(|it| self.keys.get_key_value(&it.key));
+        let written: BTreeSet<&Bytes> = loaded.map(|(key, _)| key).collect();
+        let only_read = || self.keys.keys().filter(|&key| !written.contains(key));
+        let bulk = if self.is_bulk() || !size.fits_group() {
+            let writes = writes.iter().map(|it| (&it.key, it.bytes()));
+            let keys = writes.chain(only_read().map(|key| (key, key.len() as u64)));
+            Some(Bulk::new(keys, self.is_blind(), group_of, state).ok_or(Reason::Size)?)
+        } else {
+            None
+        };
         let part_of = |key: &[u8]| {
             let slot = Slot::of_key(key);
             (bulk.as_ref().map_or(0, |it| it.number_of(slot)), group_of(slot))
         };
         let mut groups = VecMap::<(usize, GroupId), (Vec<Bytes>, Conditions)>::new();
-        let loaded = writes.iter().filter_map(|it| self.keys.get_key_value(&it.key));
-        let written: BTreeSet<&Bytes> = loaded.map(|(key, _)| key).collect();
         for write in writes {
             let (keys, conditions) = groups.entry(part_of(&write.key)).or_default();
             keys.push(write.key.clone());
             conditions.writes.writes.push(write);
         }
-        for key in self.keys.keys().filter(|&key| !written.contains(key)) {
+        for key in only_read() {
             groups.entry(part_of(key)).or_default().0.push(key.clone());
         }
         for key in streams {

@@ -1,6 +1,6 @@
 //! `RENAME`, `RENAMENX` and `COPY` of a collection of any size. [`moim_commands::transfer::copy`] explains the operations.
 //!
-//! This node holds one part at a time. Only the last step changes a key of the client. If this node fails before that
+//! It begins when a step has rejected the command at one of its limits. This node holds one part at a time. Only the last step changes a key of the client. If this node fails before that
 //! step, the staging key expires.
 
 use std::time::Duration;
@@ -29,14 +29,7 @@ const PART_ELEMENTS: u64 = 4_096;
 const RETRIES_MAX: usize = 10;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Whether the code is one of these commands.
-#[inline]
-pub(super) fn is_copy(code: &Code) -> bool {
-    !code.is_transaction
-        && ["rename", "renamenx", "copy"].iter().any(|it| code.commands[0].borrow().is(0, it))
-}
-
-pub(super) async fn run(connection: &Connection, template: &Request, code: Code) -> Reply {
+pub(crate) async fn run(connection: &Connection, template: &Request, code: Code) -> Reply {
     let [source, target] = [1, 2].map(|at| code.commands[0].borrow().bytes(at));
     let usual_ms = connection.router.node.borrow_node().options().request_timeout_ms;
     let timeout_ms = Some(connection.router.settings.long_timeout_ms.max(usual_ms));
@@ -49,13 +42,10 @@ pub(super) async fn run(connection: &Connection, template: &Request, code: Code)
         }
     }
     Reply::error(format!(
-        "{SOURCE_CHANGED} during each of {COPIES_MAX} attempts to copy it; nothing was changed. Pause its \
+        "TRYAGAIN the source changed during each of {COPIES_MAX} attempts to copy it; nothing was changed. Pause its \
          writers, or rename it within its slot first, as from name to {{name}}:old"
     ))
 }
-
-/// The beginning of the error of a copy whose source kept changing.
-pub(super) const SOURCE_CHANGED: &str = "TRYAGAIN the source changed";
 
 /// Its methods return [`Reply::NullArray`] if the source has changed, as `EXEC` does.
 struct Copier<'a> {
