@@ -92,9 +92,9 @@ pub use expiry::{Expiry, TtlPolicy};
 pub use flag::Flag;
 pub use key_places::{KeyPlaces, MoreKeys};
 pub use keys::{
-    Collections, Edit, Fullness, Hash, Held, KEYS_MAX, KeySet, KeyType, Keys, List, NewValue,
-    Preview, Refusal, Rules, SMALL_KEYS_MAX, Set, SizeLimits, SortedSet, Value, View,
-    WRITTEN_BYTES_MAX, Want,
+    Collections, Edit, Fullness, Hash, Held, KeySet, KeyType, Keys, List, NewValue, Preview,
+    Refusal, Rules, SMALL_KEYS_MAX, Set, SizeLimits, SortedSet, Value, View, WRITTEN_BYTES_MAX,
+    Want,
 };
 pub use keyspace::{KeyQuery, Listings, ScanListing, check_flush};
 pub use moim_core::object::stream::Stream;

@@ -1,8 +1,7 @@
 //! The limits and timeouts of a node, each with its unit and its relation to the other settings.
 
-use crate::membership::FeatureLevel;
 use crate::mutations::{Bugs, Mutation, ProtocolRule};
-use moim_commands::{SMALL_KEYS_MAX, SizeLimits};
+use moim_commands::SizeLimits;
 
 /// The maximum size of the strings and small collections that one step keeps in memory. For further keys, it only records
 /// that they exist. A node with little memory has a lower limit.
@@ -220,19 +219,9 @@ impl Options {
         self.log_bytes_max.unwrap_or(self.cache_bytes / 4)
     }
 
-    /// The most keys and elements of a program across slots.
+    /// The most keys and elements of a program in a wide step.
     pub fn size_limits(&self) -> SizeLimits {
         SizeLimits::of_memory(self.step_bytes_max)
-    }
-
-    /// The same for a program that is sent to its group's leader as a whole.
-    pub fn slot_limits(&self, level: FeatureLevel) -> SizeLimits {
-        let limits = self.size_limits();
-        if level < FeatureLevel::SEVEN {
-            SizeLimits { keys: SMALL_KEYS_MAX, ..limits }
-        } else {
-            limits
-        }
     }
 
     /// The most memory that the strings and small collections of one step may take.

@@ -163,7 +163,11 @@ impl Plan {
 
     /// Rejects a program that names more keys than a step may use.
     pub(crate) fn check_keys(&self, connection: &Connection) -> Result<(), Reply> {
-        connection.check_key_count(self.program.keys.len(), || self.program.spans_slots())
+        let (program, node) = (&self.program, &connection.router.node);
+        connection.check_key_count(program.keys.len(), || {
+            program.spans_slots()
+                || (program.code.may_span && !node.is_consistent(self.template.namespace))
+        })
     }
 
     /// Whether the program is this command, outside a transaction.

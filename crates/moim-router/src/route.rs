@@ -116,7 +116,9 @@ pub(crate) fn run(call: &Call<'_>) -> Decided {
         if has_several_keys { wide::division_of(call, &template, is_one_slot) } else { None };
     let is_per_key = command.has(Flag::PER_KEY);
     if !is_per_key || division.is_none() {
-        connection.check_key_count(count, || !is_one_slot)?;
+        connection.check_key_count(count, || {
+            !is_one_slot || (connection.may_span(template.namespace) && !is_consistent)
+        })?;
         check_elements(connection, added_elements(command, arguments))?;
     }
     // Every port accepts several slots for `MGET`, `MSET` and their relatives.

@@ -85,19 +85,17 @@ impl Connection {
         self.router.node.borrow_node().options().size_limits()
     }
 
-    /// Rejects more keys than one program may use.
+    /// Rejects more keys than one program may use. Only a wide step takes more than the lowest limit.
     #[inline]
     pub(crate) fn check_key_count(
         &self,
         keys: usize,
-        spans_slots: impl FnOnce() -> bool,
+        is_wide: impl FnOnce() -> bool,
     ) -> Result<(), Reply> {
         if keys <= SMALL_KEYS_MAX {
             return Ok(());
         }
-        let node = self.router.node.borrow_node();
-        let slot_limits = node.options().slot_limits(node.feature_level());
-        if spans_slots() { self.size_limits() } else { slot_limits }.check_keys(keys)
+        if is_wide() { self.size_limits() } else { SizeLimits::SMALL }.check_keys(keys)
     }
 
     /// Whether a script may name these keys together. On the cluster port they must share a slot.

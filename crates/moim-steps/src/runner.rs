@@ -82,7 +82,7 @@ pub(crate) fn new_keys(
     let rules = Rules {
         refresh_slack_percent: policy.map_or(0, |it| refresh_slack_percent(it, state)),
         rewrites_members: state.may_miss_writes(namespace),
-        limits: state.options.slot_limits(state.feature_level()),
+        limits: state.options.size_limits().in_one_step(),
         name_bytes_max: state.options.kept_bytes_max() / 2,
         collection_bytes_max: state.options.collection_bytes_max,
         renames_pages: true,

@@ -5,9 +5,9 @@ use crate::Reply;
 use crate::program::{Code, StepLimit};
 
 /// The most keys that one program may use with any memory budget.
-pub const KEYS_MAX: usize = 1 << 19;
+const KEYS_MAX: usize = 1 << 19;
 
-/// The limit on keys with a small budget. Version 0.7.0 decodes no program with more keys.
+/// The limit on keys with a small budget. It is also the limit of a program that travels to a leader as a whole.
 pub const SMALL_KEYS_MAX: usize = 1 << 16;
 
 /// The most elements that one program may write with any budget. Its leader serves no other request meanwhile.
@@ -52,6 +52,12 @@ impl SizeLimits {
         }
     }
 
+    /// The same limits for a program that runs in one step of its leader.
+    #[must_use]
+    pub fn in_one_step(self) -> Self {
+        Self { keys: SMALL_KEYS_MAX, ..self }
+    }
+
     /// Returns the error for a program with too many keys.
     #[inline]
     pub fn check_keys(self, keys: usize) -> Result<(), Reply> {
@@ -64,7 +70,7 @@ impl SizeLimits {
             "{} {} keys, and this one uses more; nothing was changed. {}",
             StepLimit::Keys,
             self.keys,
-            remedy(self.keys < KEYS_MAX)
+            remedy((SMALL_KEYS_MAX + 1..KEYS_MAX).contains(&self.keys))
         ))
     }
 

@@ -51,7 +51,7 @@ pub use collections::View;
 pub use full::Fullness;
 pub use hash::Hash;
 pub(crate) use hash::ORDERED_FIELDS_MAX;
-pub use limits::{KEYS_MAX, SMALL_KEYS_MAX, SizeLimits};
+pub use limits::{SMALL_KEYS_MAX, SizeLimits};
 pub use list::List;
 pub use locked::KeySet;
 pub use look_ahead::Preview;

@@ -32,7 +32,7 @@ const ONE_SLOT: &[Row] = &[
             "update regions w=LOCAL_QUORUM",
             "read regions r=LOCAL_ONE",
             "update one-server W=ONE",
-            "mset keys=300000 mib=50",
+            "mset keys=16384 mib=50",
         ],
     ),
     (
@@ -134,7 +134,7 @@ const SEVERAL_SLOTS: &[Row] = &[
         ],
     ),
     (
-        "An update above 16,384 keys or 8 MiB",
+        "An update above 8 MiB, or above 16,384 keys even in one slot",
         Parts,
         &[
             "update only-group bulk keys=300000 mib=50",
@@ -149,7 +149,7 @@ const SEVERAL_SLOTS: &[Row] = &[
         &["read groups bulk hot", "read only-group bulk hot"],
     ),
     (
-        "A large `RENAME` or `COPY`, or more than 24 MiB in one slot",
+        "A large `RENAME` or `COPY`, or a write of more than 24 MiB to one key",
         Locks(Size),
         &["update group staged"],
     ),

@@ -2,7 +2,7 @@
 //! Requests to list or inspect keys are never forwarded.
 
 use bytes::{BufMut, Bytes};
-use moim_commands::KEYS_MAX;
+use moim_commands::SMALL_KEYS_MAX;
 use moim_commands::program::Code;
 use moim_core::NamespaceId;
 use moim_core::codec::{DecodeError, Put, Reader};
@@ -104,7 +104,10 @@ fn take_put(reader: &mut Reader, item: ItemMeta) -> Result<Action, DecodeError> 
 }
 
 fn put_program(out: &mut Vec<u8>, program: &Program) {
-    debug_assert!(program.keys.len() <= KEYS_MAX, "list exceeds the length that peers accept");
+    debug_assert!(
+        program.keys.len() <= SMALL_KEYS_MAX,
+        "list exceeds the length that peers accept"
+    );
     out.put_varint(program.keys.len() as u64);
     program.keys.iter().for_each(|key| out.put_length_prefixed(key));
     let mut code = Vec::with_capacity(program.code.weight() + 32);
@@ -135,13 +138,13 @@ fn take_key(reader: &mut Reader) -> Result<Bytes, DecodeError> {
 }
 
 fn program(reader: &mut Reader) -> Result<Program, DecodeError> {
-    let count = reader.count("number of keys", KEYS_MAX)?;
+    let count = reader.count("number of keys", SMALL_KEYS_MAX)?;
     let keys: Vec<Bytes> = (0..count).map(|_| take_key(reader)).collect::<Result<_, _>>()?;
     if keys.is_empty() {
         return Err(DecodeError::Invalid("keys of a program"));
     }
     let code = Code::decode(reader.slice("program")?).or(Err(DecodeError::Invalid("program")))?;
-    let watched = reader.count("watched keys", KEYS_MAX)?;
+    let watched = reader.count("watched keys", SMALL_KEYS_MAX)?;
     let watched = (0..watched).map(|_| watched_key(reader, count)).collect::<Result<_, _>>()?;
     Ok(Program::new(keys, code, watched))
 }

@@ -6,6 +6,7 @@ use moim_protocol::api::{
     Action, Failure, Intent, NotReady, Outcome, Queue, ReplicaError, Request, RequestId,
 };
 use moim_protocol::namespace::PAIR_BYTES_MAX;
+use moim_protocol::program::{GROUP_KEYS_MAX, Program};
 use moim_protocol::route::{Refusal, Route, Voting, choose};
 use moim_protocol::rule::RegionRule;
 use moim_protocol::target::Target;
@@ -300,7 +301,7 @@ fn route_for_client(
         if is_hidden(&request.key) {
             return None;
         }
-    } else if state.placement.spans_slots(request) {
+    } else if may_need_wide_step(request, state) {
         let route =
             |request: &Request| choose(&route_facts::across_slots(request, admitted, state));
         if route(request) == Route::Group {
@@ -309,9 +310,18 @@ fn route_for_client(
         if !super::pipelines::shorten(request, admitted, state) {
             return None;
         }
-        if state.placement.spans_slots(request) {
+        if may_need_wide_step(request, state) {
             return (route(request) == Route::Group).then_some(Route::Group);
         }
     }
     Some(choose(&route_facts::within_slot(request, admitted, state)))
+}
+
+/// Whether a request has keys in several slots, or so many keys that it should commit in parts.
+#[inline]
+fn may_need_wide_step(request: &Request, state: &NodeState) -> bool {
+    let has_many_keys = |it: &Program| it.keys.len() > GROUP_KEYS_MAX && it.code.may_span;
+    state.placement.spans_slots(request)
+        || (request.action.programs().iter().any(has_many_keys)
+            && !state.placement.is_consistent(request.namespace))
 }

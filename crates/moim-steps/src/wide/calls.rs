@@ -14,7 +14,7 @@ use moim_replication::quorums::{Job, KeyRead, Origin, WideCall, WideEvent};
 use moim_state::locks::{Lock, LockReply, LockRequest, Values, Verb};
 use moim_state::node_state::NodeState;
 
-use super::requests::{Cx, Denial, denial_of, named_for_parts, slot_keys_max};
+use super::requests::{Cx, Denial, denial_of, named_for_parts};
 use super::state::Wide;
 use super::step::{Key, Step};
 use super::transaction::{Phase, Transaction};
@@ -35,9 +35,8 @@ impl Wide {
                 self.forget_in(txn.terms.namespace, *slot);
                 // A slot finds the parts that lock the named keys. It also deletes or announces
                 // those that have expired.
-                let named = &keys[..keys.len().min(slot_keys_max(cx.state))];
                 let is_first = txn.slots[slot].grantor.is_none();
-                (*slot, named, txn.lock_of(keys), Verb::Lock { is_first })
+                (*slot, &keys[..], txn.lock_of(keys), Verb::Lock { is_first })
             }
             WideCall::Values(slot, keys) => {
                 let read = keys.iter().filter_map(|key| Some(step.keys.get(key)?.complete)).min();

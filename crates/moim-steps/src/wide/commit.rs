@@ -15,7 +15,7 @@ use moim_replication::quorums::{Quorums, WideCall};
 use moim_state::locks::{CommitRecord, KeyWrite};
 use moim_state::node_state::NodeState;
 
-use super::requests::{Cx, RECORD_BYTES_MAX, record_too_large, slot_keys_max};
+use super::requests::{Cx, RECORD_BYTES_MAX, SLOT_KEYS_MAX, record_too_large};
 use super::state::Wide;
 use super::step::Step;
 use super::transaction::{Phase, Transaction};
@@ -124,10 +124,8 @@ impl Wide {
         step.freed_keys = std::mem::take(&mut step.keys).len();
         let bytes: u64 = writes.iter().map(KeyWrite::bytes).sum();
         let record = CommitRecord::new(writes, awaited);
-        if bytes > RECORD_BYTES_MAX
-            || record.0.values().any(|it| it.writes.len() > slot_keys_max(cx.state))
-        {
-            return self.reject_step(step, record_too_large(cx.state), cx);
+        if bytes > RECORD_BYTES_MAX || record.0.values().any(|it| it.writes.len() > SLOT_KEYS_MAX) {
+            return self.reject_step(step, record_too_large(), cx);
         }
         // Each program has had its own fencing number.
         let stamps = if step.is_consistent { STAMP_STEP * programs as u64 } else { 0 };

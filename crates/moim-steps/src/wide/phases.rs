@@ -12,7 +12,7 @@ use moim_state::node_state::NodeState;
 
 use super::parts::state::PartsPhase;
 use super::recovery::{Goal, Recovery};
-use super::requests::{Cx, by_slot};
+use super::requests::{Cx, Denial, SLOT_KEYS_MAX, by_slot, record_too_large};
 use super::state::Wide;
 use super::step::{Protocol, Step};
 use super::transaction::Phase;
@@ -186,7 +186,11 @@ impl Step {
             self.read(keys.clone());
         }
         for (slot, keys) in by_slot(keys) {
-            match self.txn.slots.entry(slot).or_default().denial.clone() {
+            let denial = &mut self.txn.slots.entry(slot).or_default().denial;
+            if keys.len() > SLOT_KEYS_MAX {
+                *denial = Some(Denial::Failed(Box::new(record_too_large())));
+            }
+            match denial.clone() {
                 Some(denial) => keys.iter().for_each(|key| self.deny(key, denial.clone())),
                 None => self.txn.calls.push_back(WideCall::Lock(slot, keys)),
             }

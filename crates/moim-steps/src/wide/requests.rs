@@ -24,6 +24,9 @@ use crate::delivery::Delivery;
 /// The most bytes of a step's encoded writes. The home stores all of them in one object.
 pub(super) const RECORD_BYTES_MAX: u64 = 62 << 20;
 
+/// The most keys that a step locks or writes in one slot. Its request also names the lock table and the record.
+pub(super) const SLOT_KEYS_MAX: usize = moim_commands::SMALL_KEYS_MAX - 2;
+
 /// How often a delivery to one slot may fail before it is left to recovery.
 const DELIVERY_FAILURES_MAX: u8 = 3;
 
@@ -142,17 +145,11 @@ pub(super) fn has_had_no_effect(failed: &Outcome) -> bool {
     )
 }
 
-/// The most keys of a step in one slot. Its request also names the lock table and the record.
-pub(super) fn slot_keys_max(state: &NodeState) -> usize {
-    state.options.slot_limits(state.feature_level()).keys - 2
-}
-
-pub(super) fn record_too_large(state: &NodeState) -> Outcome {
+pub(super) fn record_too_large() -> Outcome {
     outcome_of(Refusal::Other(Reply::error(format!(
-        "{} {RECORD_BYTES_MAX} bytes of changes, and {} keys in one slot; nothing was changed. \
+        "{} {RECORD_BYTES_MAX} bytes of changes, and {SLOT_KEYS_MAX} keys in one slot; nothing was changed. \
          Change fewer keys or elements at once",
-        StepLimit::Record,
-        slot_keys_max(state)
+        StepLimit::Record
     ))))
 }
 

@@ -37,6 +37,8 @@ pub struct PartIndex {
 pub struct StoredPart {
     pub place: Place,
     pub head: PartHead,
+    /// The distinct slots of its keys.
+    pub slots: Vec<Slot>,
     pub outlook: Outlook,
 }
 
@@ -65,7 +67,7 @@ impl StoredPart {
 
     /// The partitions of its keys, with repeats.
     pub fn partitions(&self, count: PartitionCount) -> impl Iterator<Item = Partition> {
-        self.head.keys.iter().map(move |key| count.of(Slot::of_key(key)))
+        self.slots.iter().map(move |&slot| count.of(slot))
     }
 }
 
@@ -141,7 +143,10 @@ impl PartIndex {
         }
         let mut value = Vec::new();
         head.put(&mut value);
-        self.stored.insert(id, StoredPart { place, head, outlook: Outlook::Soon });
+        let mut slots: Vec<Slot> = head.keys.iter().map(|key| Slot::of_key(key)).collect();
+        slots.sort_unstable();
+        slots.dedup();
+        self.stored.insert(id, StoredPart { place, head, slots, outlook: Outlook::Soon });
         Some(Write::Put { family, key, value: value.into() })
     }
 

@@ -5,23 +5,23 @@
 //! keys. Concurrent writes therefore cause no conflict. A blind part that meets a lock is sent
 //! again, while the other parts stay prepared.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use moim_commands::program::Access;
-use moim_core::NodeId;
 use moim_core::maps::{SlabMap, VecMap};
-use moim_core::ring::Slot;
+use moim_core::ring::{SLOTS, Slot};
+use moim_core::{NodeId, fingerprint};
 use moim_protocol::program::Program;
 use moim_protocol::scope::GroupId;
 use moim_state::node_state::NodeState;
 
-use crate::wide::requests::slot_keys_max;
-
-/// A part takes no further slot if it would exceed this many bytes. Each key counts at least [`KEY_BYTES_MIN`].
+/// A part has about this many bytes. Each key counts at least [`KEY_BYTES_MIN`].
 const PART_BYTES: u64 = 512 << 10;
 const KEY_BYTES_MIN: u64 = 512;
 
-/// The most bytes of a part, which is stored as one value. Only a part with a single slot gets that large.
-const PART_BYTES_MAX: u64 = 24 << 20;
+/// The most bytes of one key's write. A part is stored as one value.
+const WRITE_BYTES_MAX: u64 = 24 << 20;
 
 /// The parts in flight have about this many bytes, so that no request spends its timeout in a queue.
 const FLIGHT_BYTES: u64 = 2 * PART_BYTES;
@@ -34,51 +34,82 @@ const YIELDING_RETRIES_MAX: u8 = 5;
 /// The state of a bulk step.
 #[derive(Debug)]
 pub(in crate::wide) struct Bulk {
-    /// The number of each slot's part within its group.
-    numbers: SlabMap<Slot, usize>,
+    /// The number of each slot's first part within its group, and how many parts share the slot's keys.
+    numbers: SlabMap<Slot, (u64, u64)>,
     pub(in crate::wide) calls_max: usize,
     /// Whether the step has read no key, so that a refused part can be sent again.
     pub(super) is_blind: bool,
 }
 
 impl Bulk {
-    /// Divides keys, each with the bytes of its write. Returns `None` if one slot is too large for a part.
+    /// Divides keys, each with the bytes of its write. Returns `None` if a write is too large for a part.
     pub(super) fn new<'key>(
         keys: impl Iterator<Item = (&'key Bytes, u64)>,
         is_blind: bool,
         group_of: impl Fn(Slot) -> GroupId,
-        state: &NodeState,
     ) -> Option<Self> {
-        let mut sizes = SlabMap::<Slot, (usize, u64)>::new();
-        let keys_max = slot_keys_max(state);
+        let mut sizes = SlabMap::<Slot, u64>::new();
+        let mut largest_bytes = PART_BYTES;
         for (key, bytes) in keys {
-            let (slot_keys, slot_bytes) = sizes.entry(Slot::of_key(key)).or_default();
-            *slot_keys += 1;
-            *slot_bytes += bytes;
-            if *slot_keys > keys_max || *slot_bytes > PART_BYTES_MAX {
-                return None;
-            }
+            *sizes.entry(Slot::of_key(key)).or_default() += bytes.max(KEY_BYTES_MIN);
+            largest_bytes = largest_bytes.max(bytes);
         }
-        let mut last_parts = VecMap::<GroupId, (usize, u64)>::new();
+        let mut last_parts = VecMap::<GroupId, (u64, u64)>::new();
         let mut numbers = SlabMap::new();
-        let mut largest_bytes = 1;
-        for (slot, (slot_keys, slot_bytes)) in sizes {
-            let slot_bytes = slot_bytes.max(slot_keys as u64 * KEY_BYTES_MIN);
+        for (slot, slot_bytes) in sizes {
             let (number, bytes) = last_parts.entry(group_of(slot)).or_default();
             if *bytes + slot_bytes > PART_BYTES {
                 *number += 1;
                 *bytes = 0;
             }
+            let count = slot_bytes.div_ceil(PART_BYTES);
+            numbers.insert(slot, (*number, count));
+            *number += count - 1;
             *bytes += slot_bytes;
-            largest_bytes = (*bytes).max(largest_bytes);
-            numbers.insert(slot, *number);
         }
-        let calls_max = usize::try_from(FLIGHT_BYTES.div_ceil(largest_bytes)).unwrap_or(1);
-        Some(Self { numbers, calls_max, is_blind })
+        let total_bytes: u64 =
+            last_parts.values().map(|it| it.0 * PART_BYTES + it.1.min(PART_BYTES)).sum();
+        let parts: u64 = last_parts.values().map(|it| it.0 + 1).sum();
+        let part_bytes =
+            if largest_bytes > PART_BYTES { largest_bytes } else { total_bytes / parts.max(1) };
+        let calls_max = usize::try_from(FLIGHT_BYTES.div_ceil(part_bytes.max(1))).unwrap_or(1);
+        (largest_bytes <= WRITE_BYTES_MAX).then_some(Self { numbers, calls_max, is_blind })
     }
 
-    pub(super) fn number_of(&self, slot: Slot) -> usize {
-        self.numbers.get(&slot).copied().unwrap_or(0)
+    /// The number of a key's part within its group.
+    pub(super) fn number_of(&self, slot: Slot, key: &[u8]) -> u64 {
+        match self.numbers.get(&slot) {
+            Some(&(first, count @ 2..)) => first + fingerprint(key) % count,
+            Some(&(first, _)) => first,
+            None => 0,
+        }
+    }
+}
+
+/// Gives each part an anchor of its own. That is the slot of its first key, unless another part has it.
+#[derive(Debug, Default)]
+pub(super) struct Anchors {
+    taken: BTreeSet<Slot>,
+    /// For each group, the first slot that may still be free.
+    next: VecMap<GroupId, u16>,
+}
+
+impl Anchors {
+    /// Returns `None` if the group has no slot left.
+    pub(super) fn take(
+        &mut self,
+        wanted: Slot,
+        group_of: impl Fn(Slot) -> GroupId,
+    ) -> Option<Slot> {
+        if self.taken.insert(wanted) {
+            return Some(wanted);
+        }
+        let group = group_of(wanted);
+        let next = self.next.entry(group).or_default();
+        let mut slots = (*next..SLOTS).filter_map(Slot::new);
+        let free = slots.find(|&it| group_of(it) == group && self.taken.insert(it))?;
+        *next = free.get();
+        Some(free)
     }
 }
 

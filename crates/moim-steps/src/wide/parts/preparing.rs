@@ -17,7 +17,7 @@ use moim_state::locks::KeyWrite;
 use moim_state::locks::parts::{Conditions, Expected, PartVerb};
 use moim_state::node_state::NodeState;
 
-use super::bulk::Bulk;
+use super::bulk::{Anchors, Bulk};
 use super::state::{Parts, PartsPhase, SentPart};
 use crate::wide::step::Step;
 use crate::wide::transaction::Phase;
@@ -73,15 +73,15 @@ impl Step {
         let bulk = if self.is_bulk() || !size.fits_group() {
             let writes = writes.iter().map(|it| (&it.key, it.bytes()));
             let keys = writes.chain(only_read().map(|key| (key, key.len() as u64)));
-            Some(Bulk::new(keys, self.is_blind(), group_of, state).ok_or(Reason::Size)?)
+            Some(Bulk::new(keys, self.is_blind(), group_of).ok_or(Reason::Size)?)
         } else {
             None
         };
         let part_of = |key: &[u8]| {
             let slot = Slot::of_key(key);
-            (bulk.as_ref().map_or(0, |it| it.number_of(slot)), group_of(slot))
+            (bulk.as_ref().map_or(0, |it| it.number_of(slot, key)), group_of(slot))
         };
-        let mut groups = VecMap::<(usize, GroupId), (Vec<Bytes>, Conditions)>::new();
+        let mut groups = VecMap::<(u64, GroupId), (Vec<Bytes>, Conditions)>::new();
         for write in writes {
             let (keys, conditions) = groups.entry(part_of(&write.key)).or_default();
             keys.push(write.key.clone());
@@ -99,13 +99,16 @@ impl Step {
         if has_writes && groups.keys().any(|(_, group)| state.placement.is_moving(group.first)) {
             return Err(Reason::Owners);
         }
-        let mut by_anchor = VecMap::new();
-        for (_, (keys, mut conditions)) in groups {
+        let (mut by_anchor, mut anchors) = (VecMap::new(), Anchors::default());
+        let anchor_of =
+            |(keys, _): &(Vec<Bytes>, _)| anchors.take(Slot::of_key(&keys[0]), group_of);
+        let anchors: Vec<Slot> =
+            groups.values().map(anchor_of).collect::<Option<_>>().ok_or(Reason::Size)?;
+        for (anchor, (_, (keys, mut conditions))) in anchors.into_iter().zip(groups) {
             conditions.expected = keys.iter().map(|key| self.expected(key)).collect();
             conditions.ran_ms = self.now_ms.expect("the programs have run");
             conditions.writes.begun = self.begun;
             let verb = if has_writes { PartVerb::Prepare } else { PartVerb::Confirm };
-            let anchor = Slot::of_key(&keys[0]);
             self.txn.calls.push_back(WideCall::Part(anchor, verb(conditions.into())));
             by_anchor.insert(anchor, SentPart { keys, ..SentPart::default() });
         }

@@ -27,6 +27,9 @@ const GRACE_TIMEOUTS: u64 = 4;
 /// A guard outlasts its part by this many default timeouts, which is the timeout of a read in a pipeline.
 const GUARD_TIMEOUTS: u64 = 10;
 
+/// A bulk step gets one more timeout for this many parts, before other requests stop waiting for it.
+const PARTS_PER_TIMEOUT: u64 = 4;
+
 /// Whether no request of a step's coordinator can still run.
 fn is_over(watch: &Watch, state: &NodeState) -> bool {
     let ended_ms = watch.ended_mono_ms.unwrap_or(watch.since_mono_ms + 2 * HOME_MS_MAX);
@@ -40,7 +43,9 @@ fn update_outlook(id: &PartId, watch: &Watch, state: &mut NodeState) {
     let (namespace, anchor) = (id.0, Slot::of_key(&id.1));
     let voting = voting_of(&id.1);
     // A coordinator that cannot reach the part's leader may keep trying for a minute.
-    let oldest_ms = GUARD_TIMEOUTS * u64::from(state.options.request_timeout_ms);
+    let parts = state.store.locks.parts.get(id).map_or(0, |it| it.head.anchors.len() as u64);
+    let oldest_ms =
+        (GUARD_TIMEOUTS + parts / PARTS_PER_TIMEOUT) * u64::from(state.options.request_timeout_ms);
     let is_overdue =
         watch.is_overdue(state) || watch.since_mono_ms + oldest_ms <= state.now.mono_ms;
     let is_cut_off = !has_majority(namespace, voting, anchor, state);
@@ -53,7 +58,7 @@ fn update_outlook(id: &PartId, watch: &Watch, state: &mut NodeState) {
     let locks = &mut state.store.locks;
     locks.parts.set_outlook(id, outlook);
     if is_overdue && let Some(part) = locks.parts.get(id) {
-        locks.stuck.extend(part.head.keys.iter().map(|key| (namespace, Slot::of_key(key))));
+        locks.stuck.extend(part.slots.iter().map(|&slot| (namespace, slot)));
     }
 }
 
