@@ -171,7 +171,7 @@ const INTENDED: &[Intended] = &[
         name: "a database may have a name, so one that is not a number gets another error",
         section: ("redis-compatibility.md", "Differences in results"),
         rule: Rule::OtherReply(|command, reference, subject| {
-            reaches_another_database(command)
+            command.reaches_another_database()
                 && reference.as_error().is_some_and(|error| error.contains("not an integer"))
                 && subject.as_error().is_some_and(|error| error.starts_with("ERR"))
         }),
