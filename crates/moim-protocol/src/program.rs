@@ -133,7 +133,8 @@ impl Program {
     /// The extra time that the program gets beyond the default timeout because of its size, in
     /// milliseconds.
     pub fn extra_time_ms(&self) -> u32 {
-        let extra_ms = self.keys.len() / 4 + self.code.weight() / 10_000;
+        let arguments: usize = self.code.commands.iter().map(|it| it.borrow().len()).sum();
+        let extra_ms = self.keys.len() / 4 + arguments / 50 + self.code.weight() / 10_000;
         u32::try_from(extra_ms).unwrap_or(u32::MAX)
     }
 }

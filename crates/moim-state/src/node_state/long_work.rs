@@ -69,11 +69,13 @@ impl NodeState {
         self.peers.allow_stall(stall_ms, self.now.mono_ms + STALLS * stall_ms);
     }
 
-    /// Gives a client's request the long timeout while long work is announced.
+    /// Gives a client's request the long timeout and the stall, while long work is announced.
     #[inline]
     pub fn allow_for_long_work(&self, request: &mut Request) {
-        if self.peers.allowed_stall_ms() > 0 && request.action.is_of_key() {
-            request.timeout_ms.get_or_insert(self.long_timeout_ms());
+        let stall_ms = self.peers.allowed_stall_ms();
+        if stall_ms > 0 && request.action.is_of_key() {
+            let stall_ms = u32::try_from(stall_ms).unwrap_or(u32::MAX);
+            request.timeout_ms.get_or_insert(self.long_timeout_ms().saturating_add(stall_ms));
         }
     }
 

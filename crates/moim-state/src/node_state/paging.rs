@@ -124,6 +124,10 @@ impl NodeState {
             self.may_convert() && !is_converting,
         );
         allowance.loaded_bytes = loaded_bytes;
-        allowance.attempt(|| self.store.join_paged(key, held, incoming, may_convert))?
+        // Only announced work may occupy the thread for long.
+        let at_once_bytes =
+            if self.peers.allowed_stall_ms() > 0 { options.step_bytes_max / 4 } else { 0 };
+        allowance
+            .attempt(|| self.store.join_paged(key, held, incoming, (may_convert, at_once_bytes)))?
     }
 }

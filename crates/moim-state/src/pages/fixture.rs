@@ -177,7 +177,7 @@ impl Rig {
         for (key, mut write) in writes {
             let held = self.store.peek_header(&key);
             if let Some(paged) =
-                self.store.join_paged(&key, held.as_ref(), &write.header, true).unwrap()
+                self.store.join_paged(&key, held.as_ref(), &write.header, (true, 0)).unwrap()
             {
                 write.header = Header::Collection(paged.to_large(NODE));
             }

@@ -125,7 +125,7 @@ fn a_write_waits_for_a_build_that_has_staged_pages() {
         let (_staged, write, held) =
             (rig.stage("a"), rig.change(), rig.store.peek_header(&key("a")));
         rig.store.pages.locked.insert(key("a"));
-        rig.store.join_paged(&key("a"), held.as_ref(), &write.header, true) == Err(Miss::Later)
+        rig.store.join_paged(&key("a"), held.as_ref(), &write.header, (true, 0)) == Err(Miss::Later)
     });
 }
 

@@ -189,13 +189,14 @@ impl Store {
 
     /// Joins `incoming` into this node's copy `held`, if that involves pages and gives a collection to write. Both must have
     /// their elements at hand. A collection becomes paged only if `may_convert` is set. After a miss, the caller must
-    /// compute the result in steps, and pass it to [`Self::keep_joined`].
+    /// compute the result in steps, and pass it to [`Self::keep_joined`]. A new collection of up to `at_once_bytes` needs
+    /// no steps, which would take three times as long.
     pub(crate) fn join_paged(
         &mut self,
         key: &Bytes,
         held: Option<&Header>,
         incoming: &Header,
-        may_convert: bool,
+        (may_convert, at_once_bytes): (bool, u64),
     ) -> Result<Option<Collection>, Miss> {
         let (own, shape) = (held.and_then(Header::large), self.pages.shape);
 
@@ -234,7 +235,10 @@ impl Store {
             return Err(Miss::Later);
         }
         if needs_pages(&result) || (replaces_rows && result.is_large()) {
-            result = self.writable(key, own, &result, shape.turn_bytes)?;
+            let is_new = own.is_none() && !result.is_paged();
+            let is_at_once = is_new && result.size().memory_bytes() <= at_once_bytes;
+            let bytes_max = if is_at_once { u64::MAX } else { shape.turn_bytes };
+            result = self.writable(key, own, &result, bytes_max)?;
         }
         self.keep_joined(key, inputs, result.clone());
         Ok(Some(result))

@@ -32,6 +32,8 @@ pub struct PagedDraft {
     private_id: u64,
     /// The work so far, as the memory of the elements that were handled.
     pub work_bytes: u64,
+    /// The work of one step. Each step updates the indexes, so larger ones are cheaper.
+    step_bytes: u64,
 }
 
 pub(crate) fn work_of(element: &Element) -> u64 {
@@ -44,7 +46,8 @@ impl PagedDraft {
     }
 
     fn of(lineage: Lineage) -> Self {
-        Self { private_id: lineage.base.position().next_id, lineage, work_bytes: 0 }
+        let step_bytes = lineage.base.shape().turn_bytes.div_ceil(STEPS_PER_TURN);
+        Self { private_id: lineage.base.position().next_id, lineage, work_bytes: 0, step_bytes }
     }
 
     /// Returns the version that it has changed.
@@ -77,7 +80,7 @@ impl PagedDraft {
     }
 
     pub(super) fn step_bytes(&self) -> u64 {
-        self.base().shape().turn_bytes.div_ceil(STEPS_PER_TURN)
+        self.step_bytes
     }
 
     /// Ends a step. After a miss the draft is unchanged.
@@ -289,6 +292,7 @@ impl Rebuild {
 
     /// Does all steps, unless they are more work than `bytes_max`. This must run in an attempt.
     pub fn finish_within(mut self, bytes_max: u64) -> Collection {
+        self.draft.step_bytes = self.draft.step_bytes.max(bytes_max / STEPS_PER_TURN);
         while self.draft.work_bytes <= bytes_max {
             if let Some(result) = self.step() {
                 return result;
