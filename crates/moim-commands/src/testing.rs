@@ -20,6 +20,7 @@ pub(crate) fn run(keys: &mut Keys, command: &OwnedArguments) -> Result<Reply, Re
     let row = table::find(command.borrow()).expect("the test names a command of this crate");
     loop {
         keys.begin(NOW_MS);
+        keys.limit_run(&crate::program::Code::single(command.clone()));
         let reply = row.call(keys, command.borrow());
         match keys.end() {
             Ok(()) => return Ok(reply),

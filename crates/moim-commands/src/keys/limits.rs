@@ -107,3 +107,20 @@ impl Keys {
         self.run.extra_work_ns = ARGUMENT_NS * arguments.min(limits.elements.saturating_mul(2));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limits_follow_the_memory_within_their_bounds() {
+        assert_eq!(SizeLimits::of_memory(32 << 20), SizeLimits::SMALL);
+        let half = SizeLimits::of_memory(256 << 20);
+        assert_eq!((half.keys, half.elements), (131_072, 262_144));
+        assert_eq!(SizeLimits::of_memory(1 << 30), SizeLimits::of_memory(1 << 40));
+        assert!(half.check_keys(131_072).is_ok() && half.check_elements(262_144).is_ok());
+        let error = half.check_keys(131_073).unwrap_err();
+        let text = String::from_utf8_lossy(error.error_text().unwrap());
+        assert!(text.contains("131072 keys") && text.contains("node.memory_bytes"), "{text}");
+    }
+}

@@ -135,9 +135,9 @@ fn listings_show_the_writes_of_their_program() {
 
 #[test]
 fn a_program_may_write_only_so_many_bytes() {
-    let lines: Vec<String> = (0..60).map(|key| format!("SETRANGE {key} 1000000 x")).collect();
+    let lines: Vec<String> = (0..70).map(|key| format!("SETRANGE {key} 1000000 x")).collect();
     let mut keys = Keys::new(Rules::default());
-    for key in 0..60 {
+    for key in 0..70 {
         keys.load(key.to_string().into(), Held::Missing);
     }
     let code = Code::transaction(lines.iter().map(|line| command(line)).collect());

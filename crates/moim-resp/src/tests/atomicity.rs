@@ -255,7 +255,7 @@ fn a_namespace_or_a_low_level_makes_commands_go_key_by_key() {
 }
 
 #[test]
-fn a_command_on_very_many_slots_is_atomic_only_in_a_transaction() {
+fn a_command_on_very_many_slots_is_one_program() {
     on_loop(async {
         let staged = StagedNode::start().await;
         let ports = Ports::of_staged(&staged, RespSettings::default()).await;
@@ -264,10 +264,10 @@ fn a_command_on_very_many_slots_is_atomic_only_in_a_transaction() {
             format!("EXISTS {}", keys.join(" "))
         };
         assert_eq!(ask(&ports, &[&exists(9_000)]).await, [":0"]);
-        assert_eq!(staged.programs_run.get(), 0);
-        assert_eq!(ask(&ports, &[&exists(1_024)]).await, [":0"]);
         assert_eq!(staged.programs_run.get(), 1);
-        ask(&ports, &["MULTI", &exists(9_000), "EXEC"]).await;
+        assert_eq!(ask(&ports, &[&exists(1_024)]).await, [":0"]);
         assert_eq!(staged.programs_run.get(), 2);
+        ask(&ports, &["MULTI", &exists(9_000), "EXEC"]).await;
+        assert_eq!(staged.programs_run.get(), 3);
     });
 }

@@ -8,7 +8,7 @@ use std::sync::mpsc;
 
 use crate::plan::Settings;
 use crate::run::{LEASED_READS, Report, run};
-use moim_protocol::route::Route;
+use moim_protocol::route::{Reason, Route};
 
 use super::arguments::Arguments;
 use super::commands::{Progress, say, tell, tell_violations};
@@ -154,7 +154,9 @@ impl Sums {
             return Vec::new();
         }
         let is_missing = |it: &Route| matches!(self.routes.get(&it.to_string()), None | Some(0));
-        Route::ALL.into_iter().filter(is_missing).collect()
+        // Only a very large copy or value takes this route. `scenarios/staged_copies` tests it.
+        let is_required = |it: &Route| *it != Route::Locks(Reason::Size);
+        Route::ALL.into_iter().filter(is_required).filter(is_missing).collect()
     }
 
     fn tell(&self) {

@@ -521,6 +521,21 @@ mod tests {
     }
 
     #[test]
+    fn an_announced_stall_delays_the_silence_of_a_peer_only_once() {
+        let options = Options::default();
+        let mut peers = two_peers(&options);
+        let mut is_lost = |&mono_ms: &u64| {
+            peers.allow_stall(1_000, mono_ms + 3_000);
+            peers.tick(&[], mono_ms, &options);
+            !peers.is_reachable(NodeId(2))
+        };
+        assert_eq!((100..3_000).step_by(100).find(&mut is_lost), Some(1_400));
+        assert!(is_lost(&1_500));
+        peers.tick(&[], 4_500, &options);
+        assert_eq!(peers.allowed_stall_ms(), 0);
+    }
+
+    #[test]
     fn one_silent_peer_or_closed_connections_are_no_reason_to_wait() {
         let options = Options::default();
         assert!(briefly_silent(two_peers(&options), Some(NodeId(2)), &options).is_empty());

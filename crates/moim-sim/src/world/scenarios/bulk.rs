@@ -1,4 +1,4 @@
-//! `MSET` and `DEL` on so many slots that a group gets several parts.
+//! Commands and transactions that are so large that a group gets several parts.
 
 use moim_commands::Reply;
 use moim_core::NamespaceId;
@@ -119,14 +119,41 @@ fn a_crash_of_the_coordinator_leaves_all_keys_or_none() {
 }
 
 #[test]
-fn one_server_divides_a_bulk_command_instead_of_locking_each_slot_while_a_shard_is_down() {
+fn a_bulk_command_changes_nothing_while_a_shard_of_its_only_server_is_down() {
     let mut world = founded_in_shards(3, 1, 2);
     world.crash_now(1, true);
     wait(&mut world, SECOND_US);
     let client = world.connect(0, NamespaceId(0)).unwrap();
-    world.send_commands(&client, &[on_all_keys("mset", " v")]);
-    assert!(world.run_until(30 * SECOND_US, |world| {
-        assert_eq!(locks(world), 0);
-        client.is_readable()
-    }));
+    assert!(world.call(&client, &[on_all_keys("mset", " v")])[0].is_error());
+    world.start(1);
+    assert!(poll(&mut world, 30, |it| it.is_ready() && locks(it) == 0));
+    assert_eq!(world.call(&client, &[on_all_keys("exists", "")]), [Reply::Integer(0)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_crash_leaves_all_or_none_of_a_transaction_whose_slots_have_several_parts() {
+    let keys: Vec<_> = (0..90).map(|at| format!("{{{}}}{at}", at % 2)).collect();
+    let appends = keys.iter().map(|key| format!("append {key} {}", "v".repeat(100_000)));
+    let commands: Vec<_> =
+        ["multi".into()].into_iter().chain(appends).chain(["exec".into()]).collect();
+    for is_finishing in [false, true] {
+        let mut world = founded_in_shards(2, 4, 1);
+        let client = world.connect(0, NamespaceId(0)).unwrap();
+        world.send_commands(&client, &commands);
+        let has_committed = |world: &World| world.nodes().any(|it| it.stats().wide_steps > 0);
+        let is_due =
+            |world: &World| if is_finishing { has_committed(world) } else { locks(world) > 0 };
+        assert!(world.run_until(30 * SECOND_US, is_due));
+        assert!(
+            world.routes().all().all(|(it, count)| count == 0 || !matches!(it, Route::Locks(_)))
+        );
+        world.crash_now(0, true);
+        world.start(0);
+        wait(&mut world, SECOND_US);
+        assert!(poll(&mut world, 30, |it| it.is_ready() && locks(it) == 0));
+        let client = world.connect(0, NamespaceId(0)).unwrap();
+        let count = world.call(&client, &[format!("del {}", keys.join(" "))]);
+        assert_eq!(count, [Reply::Integer(if is_finishing { 90 } else { 0 })]);
+    }
 }
