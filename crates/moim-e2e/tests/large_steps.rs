@@ -61,7 +61,8 @@ fn beside(
         });
         let result = work();
         is_done.store(true, Ordering::Relaxed);
-        result.and(others.join().expect("the other client does not panic"))
+        let seen = others.join().expect("the other client does not panic");
+        result.and(seen)
     })
 }
 

@@ -30,7 +30,9 @@ impl Node {
             Timer::SlowAttempt(id) => self.coordinator.delivery_mut().on_slow_attempt(id, state),
             Timer::Probe(peer) => state.advance_probe(peer),
             Timer::LongWork => {
-                std::mem::take(&mut self.long_work).into_iter().for_each(|it| self.take_input(it));
+                for request in std::mem::take(&mut self.long_work) {
+                    self.take_input(request);
+                }
             }
             Timer::Fence => self.fence.on_tick(state),
             Timer::Wide => self.coordinator.on_wide_tick(state),

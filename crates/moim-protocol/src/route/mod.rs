@@ -62,7 +62,7 @@ pub enum Reason {
 /// Returns the best route that the facts allow.
 #[inline]
 pub fn choose(facts: &Facts) -> Route {
-    if let Some(command) = &facts.command
+    if let Some(command) = facts.command
         && let Some(reason) = reason_to_divide(facts, command)
     {
         Route::Divided(reason)
@@ -138,7 +138,7 @@ fn reason_to_lock(facts: &Facts) -> Option<Reason> {
 }
 
 /// Why the router must not send a command as one program.
-fn reason_to_divide(facts: &Facts, command: &Command) -> Option<Reason> {
+fn reason_to_divide(facts: &Facts, command: Command) -> Option<Reason> {
     let has_siblings = facts.replication.conflict == Conflict::Siblings;
     if facts.spread == Spread::Slot {
         // `MSET` adds a sibling to each key, which no program does.

@@ -75,7 +75,9 @@ impl NodeState {
         let stall_ms = self.peers.allowed_stall_ms();
         if stall_ms > 0 && request.action.is_of_key() {
             let stall_ms = u32::try_from(stall_ms).unwrap_or(u32::MAX);
-            request.timeout_ms.get_or_insert(self.long_timeout_ms().saturating_add(stall_ms));
+            request
+                .timeout_ms
+                .get_or_insert_with(|| self.long_timeout_ms().saturating_add(stall_ms));
         }
     }
 
