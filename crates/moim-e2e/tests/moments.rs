@@ -175,6 +175,62 @@ fn swap_beside_readers(cluster: &Cluster, servers: &[u16], swaps: i64) -> Result
     })
 }
 
+/// Scripts number themselves by counting the keys of their database. No number may occur twice in one database.
+fn swap_beside_scripts(cluster: &Cluster, servers: &[u16]) -> Result<()> {
+    const NUMBERED: &str = "return redis.call('SET', KEYS[1], #redis.call('KEYS', 'seat:*'))";
+    let mut groups =
+        [Clients::connect(cluster, servers, "5")?, Clients::connect(cluster, servers, "6")?];
+    let (mut swapper, seats, is_done) =
+        (cluster.redis(1)?, AtomicI64::new(0), AtomicBool::new(false));
+    let take_seats = |client: &mut Connection| -> Result<()> {
+        while !is_done.load(Ordering::SeqCst) {
+            let seat = format!("seat:{}", seats.fetch_add(1, Ordering::SeqCst));
+            client.expect(&["EVAL", NUMBERED, "1", &seat])?;
+        }
+        Ok(())
+    };
+    thread::scope(|scope| {
+        let clients = groups.iter_mut().flat_map(|it| &mut it.0[..4]);
+        let threads: Vec<_> = clients.map(|it| scope.spawn(|| take_seats(it))).collect();
+        let swapped = (0..8).try_for_each(|_| swapper.expect(&["SWAPDB", "5", "6"]).map(drop));
+        is_done.store(true, Ordering::SeqCst);
+        threads
+            .into_iter()
+            .try_for_each(|it| it.join().expect("a client does not panic"))
+            .and(swapped)
+    })?;
+    for Clients(clients) in &mut groups {
+        let (client, mut numbers) = (&mut clients[0], Vec::new());
+        for seat in items(&client.expect(&["KEYS", "seat:*"])?)? {
+            let number = client.expect(&["GET", &seat.text().unwrap_or_default()])?;
+            numbers.push(number.text().unwrap_or_default().parse::<usize>()?);
+        }
+        numbers.sort_unstable();
+        ensure!(numbers.iter().copied().eq(0..numbers.len()), "{numbers:?}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn no_reader_sees_a_part_of_a_flush_that_deletes_key_by_key() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    cluster.shell(1, "moim namespace create jobs --for queue")?.successful()?;
+    let mut clients = Clients::connect(&cluster, &[1, 2], "jobs")?;
+    let [flusher, reader, ..] = &mut clients.0[..] else { bail!("too few clients") };
+    fill(flusher, 12_000)?;
+    let names: Vec<_> = (0..20).map(|number| format!("key:{}:value", number * 600)).collect();
+    let exists: Vec<_> = ["EXISTS"].into_iter().chain(names.iter().map(String::as_str)).collect();
+    thread::scope(|scope| {
+        let flush = scope.spawn(|| flusher.expect(&["FLUSHDB"]));
+        while !flush.is_finished() {
+            let found = reader.expect(&exists)?;
+            ensure!(matches!(found, Reply::Integer(0 | 20)), "{found} of 20 keys exist");
+        }
+        flush.join().expect("the client does not panic").map(drop)
+    })
+}
+
 fn check_moments(count: u16, presets: &[&str], rounds: usize, keys: usize) -> Result<()> {
     let cluster = Cluster::start_with(count, Server::long_timeouts)?;
     let servers = cluster.founders();
@@ -193,6 +249,7 @@ fn check_moments(count: u16, presets: &[&str], rounds: usize, keys: usize) -> Re
         clients.list_and_flush_beside_renames(if *database == "0" { keys } else { 200 }, rounds)?;
     }
     step!("swaps");
+    swap_beside_scripts(&cluster, &servers)?;
     swap_beside_readers(&cluster, &servers, 4 * i64::try_from(rounds)?)
 }
 
@@ -223,16 +280,16 @@ fn listings_see_one_moment_beside_a_paused_and_a_dead_server() -> Result<()> {
         for is_killed in [false, true] {
             step!("server {failed} is {}", if is_killed { "killed" } else { "paused" });
             if is_killed {
-                cluster.kill(&[failed])?
+                cluster.kill(&[failed])?;
             } else {
-                cluster.pause(failed)?
+                cluster.pause(failed)?;
             }
             (0..3).try_for_each(|_| clients.race_programs())?;
             clients.list_and_flush_beside_renames(200, 3)?;
             if is_killed {
-                cluster.restart(&[failed])?
+                cluster.restart(&[failed])?;
             } else {
-                cluster.resume(failed)?
+                cluster.resume(failed)?;
             }
             cluster.await_all_up(&[1, 2, 3])?;
         }

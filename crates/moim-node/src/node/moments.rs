@@ -82,6 +82,12 @@ struct Claim {
     question: Option<(u64, u64)>,
 }
 
+impl Claim {
+    fn is_holding(&self) -> bool {
+        self.hold == Grant::Given && self.awaits_switch.is_none()
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Grant {
     None,
@@ -168,7 +174,7 @@ impl Moments {
 
 impl Database {
     fn is_held(&self) -> bool {
-        self.claims.iter().any(|it| it.hold == Grant::Given && it.awaits_switch.is_none())
+        self.claims.iter().any(Claim::is_holding)
     }
 
     fn makes_wait(&self) -> bool {
@@ -320,7 +326,15 @@ impl Node {
             return send_question(member, call, question, &mut self.state);
         }
         let Question { id, origin, step } = question;
+        // Another moment may be halfway through its writes, as a flush is between two batches.
+        let is_writing =
+            |it: &Claim| it.is_exclusive && it.is_holding() && (it.router, it.id) != (router, id);
         let is_settled = matches!(step, Step::Changes { .. })
+            && !self
+                .moments
+                .by_origin
+                .get(&origin)
+                .is_some_and(|it| it.claims.iter().any(is_writing))
             && !self.has_open_steps_in(self.has_origin(origin));
         let state = &mut self.state;
         let (now_ms, logs) = (state.now.mono_ms, &mut state.store.key_changes.by_namespace);

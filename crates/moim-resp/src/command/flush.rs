@@ -34,7 +34,7 @@ const BATCH_KEYS: usize = 1_000;
 const FEW_KEYS: u64 = 256;
 
 /// The most keys that a flush expects to delete during a hold.
-const HELD_KEYS_MAX: u64 = 10_000;
+const HELD_KEYS_MAX: u64 = 1_000_000;
 
 const HOLD_LAPSED: &str = "TIMEOUT this server paused during the flush, so a key that another client renamed may remain; repeat the command";
 

@@ -97,6 +97,13 @@ impl Lister {
         let mut lists: Vec<_> =
             all.iter().map(|(query, keys)| ((*query).clone(), keys.to_vec())).collect();
         moment.keep(&mut lists, will_write).await?;
+        if moment.has_moved() {
+            // The program asks for its listings again, which begins another moment.
+            (self.moment, listings.count) = (None, None);
+            listings.patterns.clear();
+            listings.scans.iter_mut().for_each(Vec::clear);
+            return Ok(());
+        }
         for ((_, keys), (_, exact)) in all.into_iter().zip(lists) {
             *keys = exact.into();
         }

@@ -147,6 +147,10 @@ impl Walk {
                 return Ok(None);
             }
             moment.hold_settled(&mut lists, true).await?;
+            if moment.has_moved() {
+                drop(moment);
+                return self.hold_all_keys().await;
+            }
             let [(_, keys)] = lists;
             Ok(Some((moment, keys)))
         })

@@ -129,6 +129,11 @@ impl Moment {
         self.is_holding
     }
 
+    /// Whether a `SWAPDB` has given the listed keys to another database. A hold then stops the wrong clients.
+    pub(super) fn has_moved(&self) -> bool {
+        self.walk().origin_with_moments().is_some_and(|it| it != self.asker.origin)
+    }
+
     /// Corrects listings that began after the moment, so that they show one state. Holds the namespace only if it must.
     pub(super) async fn settle(&mut self, lists: &mut Lists) -> Result<(), Reply> {
         if self.catch_up(lists).await? { Ok(()) } else { self.hold_settled(lists, false).await }
