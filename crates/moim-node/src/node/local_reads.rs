@@ -94,7 +94,7 @@ impl Node {
         let is_open = || {
             !record.backups.restores.contains_key(&read.namespace)
                 && self.state.admission().is_ok()
-                && !self.moments.holds(policy.origin())
+                && !self.moments.holds(policy)
         };
         (may_be_local && !policy.is_consistent() && is_open()).then_some(r)
     }

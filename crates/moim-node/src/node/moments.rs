@@ -121,10 +121,12 @@ impl Moments {
         self.asked.len() + self.by_origin.values().map(|it| it.requests.len()).sum::<usize>()
     }
 
-    /// Whether the requests of the namespace with this origin must wait.
+    /// Whether the requests of a namespace must wait.
     #[inline]
-    pub(super) fn holds(&self, origin: NamespaceId) -> bool {
-        self.by_origin.get(&origin).is_some_and(Database::makes_wait)
+    pub(super) fn holds(&self, namespace: &Namespace) -> bool {
+        // The origin is a hash of the name, which is too dear for each read.
+        !self.by_origin.is_empty()
+            && self.by_origin.get(&namespace.origin()).is_some_and(Database::makes_wait)
     }
 
     /// Sends a question of this node's router.
