@@ -200,10 +200,10 @@ pub(crate) const LOADS: &[Load] = &[
         .alone()
         .requests(96)
         .aims(&[(RoundTrips, 2.0)]),
-    // Listings. A page needs one request to each peer, however many partitions it spans.
-    KEYS.aims(&[(RoundTrips, 1.0), (Messages, 4.0), (PeerBytes, 1_500.0)]),
-    named("keys-six-nodes", KEYS.cluster(6, 1)).aims(&[(RoundTrips, 1.0), (Messages, 10.0)]),
-    Load { request: list_all, ..named("keys-all", KEYS) }.aims(&[(Messages, 4.0)]),
+    // Listings. A page needs one request to each peer, however many partitions it spans. The moment and the key counts need the rest.
+    KEYS.aims(&[(RoundTrips, 4.0), (Messages, 18.0), (PeerBytes, 1_500.0)]),
+    named("keys-six-nodes", KEYS.cluster(6, 1)).aims(&[(RoundTrips, 4.0), (Messages, 45.0)]),
+    Load { request: list_all, ..named("keys-all", KEYS) }.aims(&[(Messages, 18.0)]),
     Load { request: scan_in_script, elements: 20_000, ..named("scan-in-script", KEYS) },
     // Consistent namespaces.
     named("consistent-get", GET.consistent()),
