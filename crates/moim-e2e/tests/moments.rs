@@ -212,6 +212,31 @@ fn swap_beside_scripts(cluster: &Cluster, servers: &[u16]) -> Result<()> {
 }
 
 #[test]
+fn a_script_lists_a_key_under_the_type_that_it_has() -> Result<()> {
+    const SCRIPT: &str =
+        "local lists = redis.call('SCAN', 0, 'MATCH', 't*', 'COUNT', 5000, 'TYPE', 'list')[2]
+        return #lists - tonumber(redis.call('GET', 'lists'))";
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let (mut lister, mut writer) = (cluster.redis(1)?, cluster.redis(2)?);
+    fill(&mut writer, 2_000)?;
+    writer.expect(&["SET", "lists", "0"])?;
+    thread::scope(|scope| {
+        let listings = scope.spawn(|| {
+            (0..10).try_for_each(|_| {
+                let surplus = lister.expect(&["EVAL", SCRIPT, "0"])?;
+                ensure!(surplus == Reply::Integer(0), "{surplus}");
+                Ok(())
+            })
+        });
+        while !listings.is_finished() {
+            transact(&mut writer, &["DEL t", "RPUSH t 1", "SET lists 1"])?;
+            writer.expect(&["MSET", "t", "1", "lists", "0"])?;
+        }
+        listings.join().expect("the client does not panic")
+    })
+}
+
+#[test]
 #[ignore = "long"]
 fn no_reader_sees_a_part_of_a_flush_that_deletes_key_by_key() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;

@@ -33,9 +33,6 @@ const BATCH_KEYS: usize = 1_000;
 /// are still stored, which limits the rate of new ones.
 const FEW_KEYS: u64 = 256;
 
-/// The most keys that a flush expects to delete during a hold.
-const HELD_KEYS_MAX: u64 = 1_000_000;
-
 const HOLD_LAPSED: &str = "TIMEOUT this server paused during the flush, so a key that another client renamed may remain; repeat the command";
 
 /// `FLUSHDB [ASYNC|SYNC]`.
@@ -120,7 +117,9 @@ async fn flush(
             || server.node.handle().view(|node| node.namespace_usage(id).keys),
             |it| Population::of(it, server.node.now().wall_ms).keys,
         );
-        if keys > HELD_KEYS_MAX || walk.origin_with_moments().is_none() {
+        // The names of all keys must fit in memory, as those of one `DEL` do.
+        let held_keys_max = server.node.handle().view(|node| node.options().size_limits().keys);
+        if keys > held_keys_max as u64 || walk.origin_with_moments().is_none() {
             let mut walk = walk.clone();
             walk.partitions
                 .retain(|it| counts.as_ref().is_none_or(|counts| counts.contains_key(it)));

@@ -34,6 +34,9 @@ const TURN_WAIT_MS: u64 = 30_000;
 /// How long silent members are asked again if the others are too few, and how long a hold waits for open steps, in milliseconds.
 const PATIENCE_MS: u64 = 1_000;
 
+/// The most listed keys that are read again during a hold, to find those that have expired.
+const REREAD_KEYS_MAX: usize = 1_000;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The queries of a command, each with its matches.
@@ -145,7 +148,14 @@ impl Moment {
         if !self.walk().node().keeps(Safeguard::HeldListings) {
             return Ok(());
         }
-        self.hold_settled(lists, will_write).await
+        self.hold_settled(lists, will_write).await?;
+        // An expiry is no write, so no member has recorded it.
+        if lists.iter().map(|it| it.1.len()).sum::<usize>() <= REREAD_KEYS_MAX {
+            for (query, listed) in lists.iter_mut().filter(|it| !it.1.is_empty()) {
+                *listed = self.walk().existing(std::mem::take(listed), query.only).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Applies the changes while clients go on. Returns whether the listings are exact.

@@ -1,10 +1,10 @@
-//! Records which keys appear or vanish while a listing runs. Nothing is recorded at other times.
+//! Records which keys appear, vanish or change their type while a listing runs. Nothing is recorded at other times.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
-use moim_core::object::Header;
+use moim_core::object::{Collection, Header};
 use moim_protocol::keyspace;
 
 /// The most memory for the changes of one namespace, in bytes. The running listings lose them beyond that.
@@ -51,10 +51,15 @@ impl KeyChanges {
     fn record(&mut self, persisted: &[u8], old: Option<&Header>, new: Option<&Header>) {
         let Some((place, _, key)) = keyspace::place_of(persisted) else { return };
         let Some(log) = self.by_namespace.get_mut(&place.namespace) else { return };
-        let lives = |it: Option<&Header>| {
-            it.is_some_and(|it| it.created_ms(self.wall_ms + CLOCK_AGE_MS).is_some())
+        let wall_ms = self.wall_ms + CLOCK_AGE_MS;
+        // The inner `None` stands for a string.
+        let live_kind = |header: Option<&Header>| {
+            let header = header.filter(|it| it.created_ms(wall_ms).is_some())?;
+            Some(
+                header.collection(wall_ms).filter(|it| !it.is_counter()).and_then(Collection::kind),
+            )
         };
-        if (lives(old) && lives(new))
+        if live_kind(old).is_some_and(|kind| Some(kind) == live_kind(new))
             || keyspace::is_unlisted(persisted)
             || !log.prefixes.iter().any(|it| key.starts_with(it))
         {
