@@ -9,7 +9,6 @@ use moim_core::object::Context;
 use moim_core::ring::{SLOTS, Slot};
 
 use crate::found::Found;
-use crate::route::Size;
 
 /// From this number on, the keys of a program that only reads share one allocation.
 const SHARING_KEYS_MIN: usize = 8;
@@ -22,6 +21,22 @@ pub const GROUP_BYTES_MAX: usize = 8 << 20;
 
 /// An `MSET`, `DEL` or `UNLINK` on more slots than this is a *bulk command*.
 pub const BULK_SLOTS: usize = 1_024;
+
+/// The size of commands.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Size {
+    /// The keys that they name.
+    pub keys: usize,
+    /// The bytes of their arguments.
+    pub bytes: usize,
+}
+
+impl Size {
+    /// Whether a step of this size holds up its group only briefly.
+    pub fn fits_group(self) -> bool {
+        self.keys <= GROUP_KEYS_MAX && self.bytes <= GROUP_BYTES_MAX
+    }
+}
 
 fn has_many_slots<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
     let mut is_used = vec![false; SLOTS.into()];

@@ -319,6 +319,14 @@ impl Node {
         move |id| self.state.placement.policy(id).is_some_and(|it| it.origin() == origin)
     }
 
+    /// Whether no step is open, and no other moment is halfway through its writes, as a flush is between two batches.
+    fn is_settled_for(&self, moment: (NodeId, u64), origin: NamespaceId) -> bool {
+        let is_writing =
+            |it: &Claim| it.is_exclusive && it.is_holding() && (it.router, it.id) != moment;
+        !self.moments.by_origin.get(&origin).is_some_and(|it| it.claims.iter().any(is_writing))
+            && !self.has_open_steps_in(self.has_origin(origin))
+    }
+
     pub(super) fn on_moment_question(&mut self, via: NodeId, call: Call, question: Question) {
         let (Ends { router, member }, op) = call;
         if member != self.state.own() {
@@ -328,16 +336,8 @@ impl Node {
             return send_question(member, call, question, &mut self.state);
         }
         let Question { id, origin, step } = question;
-        // Another moment may be halfway through its writes, as a flush is between two batches.
-        let is_writing =
-            |it: &Claim| it.is_exclusive && it.is_holding() && (it.router, it.id) != (router, id);
-        let is_settled = matches!(step, Step::Changes { .. })
-            && !self
-                .moments
-                .by_origin
-                .get(&origin)
-                .is_some_and(|it| it.claims.iter().any(is_writing))
-            && !self.has_open_steps_in(self.has_origin(origin));
+        let is_settled =
+            matches!(step, Step::Changes { .. }) && self.is_settled_for((router, id), origin);
         let state = &mut self.state;
         let (now_ms, logs) = (state.now.mono_ms, &mut state.store.key_changes.by_namespace);
         let database = self.moments.by_origin.entry(origin).or_default();

@@ -3,7 +3,7 @@
 use moim_core::quorum::Level;
 
 use super::{Reason, Replication, Voting};
-use crate::program::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
+use crate::program::Size;
 use crate::voting::needs_other_regions;
 
 /// The inputs of [`choose`](super::choose). A caller leaves a fact that it does not know as
@@ -69,22 +69,6 @@ pub enum Spread {
     Groups,
     /// In several slots, whose groups the router does not know.
     Unknown,
-}
-
-/// The size of commands.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Size {
-    /// The keys that they name.
-    pub keys: usize,
-    /// The bytes of their arguments.
-    pub bytes: usize,
-}
-
-impl Size {
-    /// Whether a step of this size holds up its group only briefly.
-    pub fn fits_group(self) -> bool {
-        self.keys <= GROUP_KEYS_MAX && self.bytes <= GROUP_BYTES_MAX
-    }
 }
 
 /// The facts that decide whether the router divides a command.

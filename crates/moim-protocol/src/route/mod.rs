@@ -18,9 +18,10 @@ mod replication;
 mod table;
 
 pub use self::counts::RouteCounts;
-pub use self::facts::{Command, Facts, Kind, Refusal, Size, Spread};
+pub use self::facts::{Command, Facts, Kind, Refusal, Spread};
 pub use self::replication::{REGION_COPIES_MIN, Replication};
 use crate::namespace::Conflict;
+pub use crate::program::Size;
 pub use crate::voting::Voting;
 
 /// The protocol that serves a request.
