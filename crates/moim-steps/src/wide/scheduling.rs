@@ -102,7 +102,7 @@ impl Wide {
             }
             let hashes: Vec<u64> = work.keys.iter().map(|key| work.key_hash(key)).collect();
             if work.mode() == Mode::Parts && self.contested.needs_locks(&work, &hashes) {
-                work.reroute(Refusal::NeedsLocks(Reason::Conflict), state);
+                work.lock_all_keys(state);
             }
             let open = steps.iter().rposition(|step| step.has_room_for(&work, &hashes, state));
             let Queue { running_keys, blocked_keys, .. } = &mut self.queue;

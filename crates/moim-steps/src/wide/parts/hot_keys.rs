@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use moim_core::ring::Slot;
 use moim_protocol::api::Action;
+use moim_protocol::route::{Reason, Refusal};
 use moim_state::node_state::NodeState;
 
-use crate::wide::requests::by_slot;
+use crate::wide::requests::{SLOT_KEYS_MAX, by_slot};
 use crate::wide::step::Step;
 use crate::wide::work::{Mode, Work};
 
@@ -36,6 +37,16 @@ const CONTESTED_MAX: usize = 4_096;
 impl Work {
     pub(super) fn is_long_pipeline(&self) -> bool {
         self.programs().len() >= PROGRAMS_MIN
+    }
+
+    /// Changes to the route that locks all keys. If one slot has too many for that, the request keeps trying without locks.
+    pub(in crate::wide) fn lock_all_keys(&mut self, state: &NodeState) {
+        let slots = || by_slot(self.keys.iter().cloned().collect());
+        if self.keys.len() > SLOT_KEYS_MAX && slots().values().any(|it| it.len() > SLOT_KEYS_MAX) {
+            self.conflicts = 0;
+        } else {
+            self.reroute(Refusal::NeedsLocks(Reason::Conflict), state);
+        }
     }
 
     /// Drops the last programs of a pipeline. The router sends them again.
