@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use moim_commands::{Keys, NewValue};
 use moim_core::NodeId;
+use moim_core::ring::Slot;
 use moim_protocol::rule::WideRule;
 use moim_state::locks;
 use moim_state::locks::parts::{
@@ -130,6 +131,11 @@ impl Step {
         locks: bool,
         state: &NodeState,
     ) -> Option<PartReply> {
+        // A request that claims a key may be waiting for an earlier part of this step in the same slot.
+        let has_begun_in = |key: &[u8]| {
+            let mut open = state.store.locks.parts.open();
+            open.any(|it| it.head.id == head.id && it.slots.contains(&Slot::of_key(key)))
+        };
         let mut conflicts: Vec<(Bytes, Option<NodeId>)> = Vec::new();
         for (key, &expected) in head.keys.iter().zip(&conditions.expected) {
             let Some(step_key) = self.step_key(key).filter(|_| self.kind.is_fenced()) else {
@@ -148,7 +154,7 @@ impl Step {
                 conflicts.push((key.clone(), Some(holder)));
             } else if (has_changed && state.keeps(WideRule::Unchanged))
                 || (has_expired && state.keeps(WideRule::Unexpired))
-                || (locks && !is_locked && self.is_claimed(key))
+                || (locks && !is_locked && self.is_claimed(key) && !has_begun_in(key))
             {
                 conflicts.push((key.clone(), None));
             }
