@@ -1,6 +1,6 @@
 //! Checks that a transaction is atomic: all of its commands with keys must form one program in one database.
 
-use moim_commands::{Flag, Reply};
+use moim_commands::{Flag, Reply, check_flush};
 use moim_core::NamespaceId;
 use moim_protocol::namespace::Conflict;
 
@@ -67,7 +67,11 @@ pub(super) fn members(
 pub(crate) fn uses_keys(item: &Item) -> bool {
     let names_keys = item.row.has_keys() && !item.row.has(Flag::PUBSUB);
     let replaces_keys = matches!(item.row.name, "flushall" | "swapdb");
-    item.reply.is_none() && (names_keys || replaces_keys || item.text.is_some() || is_listing(item))
+    let is_malformed = matches!(item.row.name, "flushdb" | "flushall")
+        && check_flush(item.command.borrow()).is_err();
+    item.reply.is_none()
+        && !is_malformed
+        && (names_keys || replaces_keys || item.text.is_some() || is_listing(item))
 }
 
 fn is_listing(item: &Item) -> bool {

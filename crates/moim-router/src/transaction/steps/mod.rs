@@ -94,7 +94,7 @@ pub(crate) fn is_for_programs(arguments: Arguments<'_>) -> bool {
         // A connection answers these better: in pages, without a listing of all keys, and in microseconds.
         // `whole` puts `FLUSHDB` and messages into the step if it can.
         "scan" | "randomkey" | "flushdb" | "time" | "publish" | "spublish" => false,
-        "copy" => arguments.len() <= 4,
+        "copy" => !(3..arguments.len() - 1).any(|at| arguments.is(at, "DB")),
         _ => true,
     })
 }
