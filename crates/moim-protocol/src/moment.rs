@@ -23,11 +23,11 @@ pub struct Question {
     pub id: u64,
     /// The origin of the namespace.
     pub origin: NamespaceId,
-    /// What the member should do.
+    /// The step that the router asks the member to take.
     pub step: Step,
 }
 
-/// What a member does for a moment. Each step may be repeated.
+/// A step of the protocol that a router asks of a member. The router may repeat each step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Record which keys with this prefix appear in this generation, or vanish from it.

@@ -61,7 +61,7 @@ struct Database {
     rests_until_mono_ms: u64,
 }
 
-/// What a member knows about one moment.
+/// A member's record of one moment: its router, its position in the changes, and its turn and hold.
 #[derive(Debug)]
 struct Claim {
     id: u64,
