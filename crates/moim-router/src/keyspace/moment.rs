@@ -25,13 +25,13 @@ use moim_protocol::{Outcome, Request};
 
 use super::{Sieve, Walk};
 
-/// How often the changes are fetched before a hold. Each round leaves fewer for the hold.
+/// The most rounds in which the router fetches changes before a hold. Each round leaves fewer for the hold.
 const FREE_ROUNDS_MAX: usize = 2;
 
-/// How long a command waits for a hold, in milliseconds.
+/// The longest wait of a command for a hold, in milliseconds.
 const TURN_WAIT_MS: u64 = 30_000;
 
-/// How long silent members are asked again if the others are too few, and how long a hold waits for open steps, in milliseconds.
+/// The longest wait for silent members if the others are too few, in milliseconds. A hold waits as long for open steps.
 const PATIENCE_MS: u64 = 1_000;
 
 /// The most listed keys that are read again during a hold, to find those that have expired.
