@@ -4,7 +4,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use moim_runtime::net::SharedStream;
@@ -21,6 +21,8 @@ pub(super) struct Patient<'a> {
     gives_way: &'a dyn Fn() -> bool,
     /// The start of a wait for the client, and the timer of its next check.
     waiting: Option<(Instant, Pin<Box<Sleep>>)>,
+    /// Whether the last write went past the runtime, which still considers the socket full.
+    writes_directly: bool,
 }
 
 impl<'a> Patient<'a> {
@@ -29,7 +31,7 @@ impl<'a> Patient<'a> {
         patience: Duration,
         gives_way: &'a dyn Fn() -> bool,
     ) -> Self {
-        Self { stream, patience, gives_way, waiting: None }
+        Self { stream, patience, gives_way, waiting: None, writes_directly: false }
     }
 
     /// Passes `progress` on, or fails if it has been pending for too long. `parts` are the bytes that wait.
@@ -40,18 +42,21 @@ impl<'a> Patient<'a> {
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         if progress.is_ready() {
-            self.waiting = None;
+            (self.waiting, self.writes_directly) = (None, false);
             return progress;
         }
+        // A full socket still accepts short writes into its last segment. They must not each start a new wait.
+        if self.writes_directly
+            && let Some(bytes) = self.write_directly(parts)
+        {
+            return Poll::Ready(Ok(bytes));
+        }
         let interval = self.patience.min(STALLED);
-        let (since, timer) =
-            self.waiting.get_or_insert_with(|| (Instant::now(), Box::pin(sleep(interval))));
-        loop {
-            ready!(timer.as_mut().poll(cx));
+        let (since, mut timer) =
+            self.waiting.take().unwrap_or_else(|| (Instant::now(), Box::pin(sleep(interval))));
+        while timer.as_mut().poll(cx).is_ready() {
             // A slow reader makes room long before the socket reports it.
-            let written = self.stream.get().write_directly(parts);
-            if let Ok(bytes @ 1..) = written {
-                self.waiting = None;
+            if let Some(bytes) = self.write_directly(parts) {
                 return Poll::Ready(Ok(bytes));
             }
             if (self.gives_way)() || since.elapsed() >= self.patience {
@@ -59,6 +64,14 @@ impl<'a> Patient<'a> {
             }
             timer.as_mut().reset(Instant::now() + interval / 4);
         }
+        self.waiting = Some((since, timer));
+        Poll::Pending
+    }
+
+    fn write_directly(&mut self, parts: &[io::IoSlice<'_>]) -> Option<usize> {
+        let written = self.stream.get().write_directly(parts).ok().filter(|&bytes| bytes > 0);
+        self.writes_directly = written.is_some();
+        written
     }
 }
 

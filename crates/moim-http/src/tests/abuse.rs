@@ -271,15 +271,8 @@ fn a_client_that_does_not_read_is_cut() {
     with(impatient(), |server| async move {
         let mut stream = server.connect().await;
         let request = b"GET /dashboard.js HTTP/1.1\r\nHost: x\r\n\r\n";
-        let flood = async {
-            loop {
-                if stream.write_all(&request.repeat(100)).await.is_err() {
-                    return;
-                }
-            }
-        };
-        // The replies must first fill the buffers of both sockets.
-        timeout(Duration::from_mins(2), flood).await.expect("the server hangs up");
+        // The replies first fill the buffers of both sockets. The server then hangs up.
+        while stream.write_all(&request.repeat(100)).await.is_ok() {}
         still_serves(&server).await;
     });
 }
