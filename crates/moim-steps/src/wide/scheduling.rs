@@ -68,6 +68,8 @@ impl Wide {
         if work.deadline_mono_ms <= cx.state.now.mono_ms {
             let timeout = work.timeout(cx.state);
             self.reject_work(work, timeout, cx);
+        } else if let Some(refusal) = work.refusal_to_lock() {
+            self.reject_work(work, refusal, cx);
         } else if let Some(work) = self.delegate(work, cx.state) {
             self.queue.new.push_back(work);
         }

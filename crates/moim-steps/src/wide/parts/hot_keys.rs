@@ -6,9 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use moim_commands::Reply;
+use moim_commands::program::Access;
 use moim_core::ring::Slot;
-use moim_protocol::api::Action;
-use moim_protocol::route::{Reason, Refusal};
+use moim_protocol::api::{Action, Outcome};
+use moim_protocol::outcome::outcome_of;
+use moim_protocol::route::{Reason, Refusal, Route};
 use moim_state::node_state::NodeState;
 
 use crate::wide::requests::{SLOT_KEYS_MAX, by_slot};
@@ -28,6 +31,9 @@ pub(super) const CONFLICTS_MAX: u8 = 3;
 /// A long pipeline locks all its keys after this many conflicts.
 const PIPELINE_CONFLICTS_MAX: u8 = 7;
 
+/// A read of more keys fails instead of locking them all. Their writers would wait for seconds.
+const LOCKED_READ_KEYS_MAX: usize = 4_096;
+
 /// For this many milliseconds, later requests for the key of such a conflict lock it at once.
 const CONTESTED_MS: u64 = 1_000;
 
@@ -37,6 +43,20 @@ const CONTESTED_MAX: usize = 4_096;
 impl Work {
     pub(super) fn is_long_pipeline(&self) -> bool {
         self.programs().len() >= PROGRAMS_MIN
+    }
+
+    /// The error for a large read whose conflicts would make it lock all its keys.
+    pub(in crate::wide) fn refusal_to_lock(&self) -> Option<Outcome> {
+        let would_lock = self.route == Route::Locks(Reason::Conflict)
+            || (self.mode() == Mode::Parts && self.conflicts >= CONFLICTS_MAX);
+        let is_large_read = self.keys.len() > LOCKED_READ_KEYS_MAX
+            && matches!(self.programs(), [only] if only.access() == Access::Read);
+        (would_lock && is_large_read).then(|| {
+            outcome_of(moim_commands::Refusal::Other(Reply::error(format!(
+                "TRYAGAIN other clients keep changing the keys of this read, and it has more than {LOCKED_READ_KEYS_MAX} keys; \
+                 nothing was changed. Retry, or read fewer keys at once"
+            ))))
+        })
     }
 
     /// Changes to the route that locks all keys. If one slot has too many for that, the request keeps trying without locks.
