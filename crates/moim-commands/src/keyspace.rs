@@ -63,7 +63,24 @@ pub struct KeyQuery {
     pub only: Option<KeyType>,
 }
 
+impl KeyQuery {
+    /// The query of `FLUSHDB`. It matches all keys, but differs from that of `KEYS *`, which covers only one node on the cluster port.
+    pub const FLUSH: Self = Self { pattern: Bytes::from_static(b"**"), only: None };
+}
+
 impl Listings {
+    /// The keys that `FLUSHDB` deletes, once they are listed.
+    pub fn flushed(&self) -> Option<&Arc<[Bytes]>> {
+        self.patterns.iter().find(|it| it.0 == KeyQuery::FLUSH).map(|it| &it.1)
+    }
+
+    /// Forgets the listed keys and their count, so that the program asks for them again.
+    pub fn clear(&mut self) {
+        self.count = None;
+        self.patterns.clear();
+        self.scans.iter_mut().for_each(Vec::clear);
+    }
+
     /// Whether no keys were listed or counted.
     pub fn is_empty(&self) -> bool {
         self.count.is_none() && self.key_lists().next().is_none()
@@ -256,7 +273,10 @@ pub fn check_flush(arguments: Arguments<'_>) -> Result<(), Reply> {
 
 fn flushdb(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
     check_flush(arguments)?;
-    for key in matching(keys, b"*")? {
+    let Some(listed) = listings(keys)?.flushed().cloned() else {
+        return Err(keys.refuse(Refusal::Needs(Need::Listing(KeyQuery::FLUSH))));
+    };
+    for key in corrected(keys, &KeyQuery::FLUSH, &listed)? {
         keys.delete(&key)?;
     }
     Ok(Reply::OK)

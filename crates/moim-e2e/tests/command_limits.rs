@@ -290,9 +290,10 @@ fn one_entry_does_not_wake_all_consumers_of_a_group() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn a_flush_resumes_after_a_failure() -> Result<()> {
-    // A flush deletes so few keys one by one.
+    // A sloppy namespace deletes so few keys one by one.
     const KEYS: usize = 250;
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    cluster.moim(&["namespace", "set", "0", "sloppy=true"])?.successful()?;
     let mut client = cluster.redis_at(1, "ALL")?;
     fill(&mut client, "MSET", KEYS, 50, |at| format!("{{{}}}{at} value", at % 30))?;
     ensure!(array_length(client.expect(&["KEYS", "*"])?)? == KEYS);

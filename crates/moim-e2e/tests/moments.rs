@@ -3,8 +3,10 @@
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use moim_e2e::redis::command;
 use moim_e2e::{Cluster, Connection, Reply, Server, eventually, step};
 
 const SEAT: &str =
@@ -238,7 +240,7 @@ fn a_script_lists_a_key_under_the_type_that_it_has() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn no_reader_sees_a_part_of_a_flush_that_deletes_key_by_key() -> Result<()> {
+fn no_reader_sees_a_part_of_a_flush_in_a_consistent_namespace() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     cluster.shell(1, "moim namespace create jobs --for queue")?.successful()?;
     let mut clients = Clients::connect(&cluster, &[1, 2], "jobs")?;
@@ -254,6 +256,176 @@ fn no_reader_sees_a_part_of_a_flush_that_deletes_key_by_key() -> Result<()> {
         }
         flush.join().expect("the client does not panic").map(drop)
     })
+}
+
+#[test]
+#[ignore = "long"]
+fn a_flush_in_one_step_leaves_all_keys_or_none_if_its_server_dies() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    cluster.shell(1, "moim namespace create jobs --for queue")?.successful()?;
+    for (database, keys, delay_ms) in [("jobs", 8_000, 100), ("jobs", 8_000, 300), ("0", 250, 20)] {
+        let mut clients = Clients::connect(&cluster, &[1, 2], database)?;
+        let [flusher, reader, ..] = &mut clients.0[..] else { bail!("too few clients") };
+        eventually("the keys are written", || fill(flusher, keys))?;
+        flusher.send(&command(&["FLUSHDB"]))?;
+        thread::sleep(Duration::from_millis(delay_ms));
+        cluster.kill(&[1])?;
+        let left = items(&eventually("a listing works", || reader.expect(&["KEYS", "*"]))?)?.len();
+        step!("{left} of {keys} keys are left in {database}");
+        ensure!(left == 0 || left == keys);
+        cluster.restart(&[1])?;
+        cluster.await_all_up(&[1, 2, 3])?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_flush_that_cannot_be_atomic_changes_nothing() -> Result<()> {
+    let cluster = Cluster::start_with(1, Server::long_timeouts)?;
+    cluster.shell(1, "moim namespace create jobs --for queue")?.successful()?;
+    let (mut jobs, mut other) = (Clients::connect(&cluster, &[1], "jobs")?, cluster.redis(1)?);
+    fill(&mut jobs.0[0], 66_000)?;
+    fill(&mut other, 300)?;
+    for flush in ["FLUSHDB", "FLUSHALL"] {
+        let refused = jobs.0[0].call(&[flush])?;
+        ensure!(refused.error_code() == Some("TOOLARGE"), "{refused}");
+        ensure!(refused.to_string().contains("SCAN and UNLINK"), "{refused}");
+    }
+    ensure!(jobs.0[0].expect(&["DBSIZE"])? == Reply::Integer(66_000));
+    ensure!(other.expect(&["DBSIZE"])? == Reply::Integer(300));
+    Ok(())
+}
+
+/// The script takes its lock only if there is no reader, and a reader then checks for that lock. Both must not win.
+#[test]
+#[ignore = "long"]
+fn a_script_whose_server_pauses_does_not_write_after_an_outdated_listing() -> Result<()> {
+    const SLOW_WRITER: &str = "if #redis.call('KEYS', 'reader:*') > 0 then return 0 end
+        for _ = 1, 3000000 do end
+        redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1) return 1";
+    let cluster = Cluster::start(5)?;
+    for (paused, delay_ms) in (1..=5).zip([10, 20, 30, 45, 60]) {
+        let (mut writer, mut reader) = (cluster.redis(paused)?, cluster.redis(paused % 5 + 1)?);
+        eventually("the database is empty", || reader.expect(&["FLUSHDB"]))?;
+        writer.expect(&["SCRIPT", "LOAD", SLOW_WRITER])?;
+        writer.send(&command(&["EVAL", SLOW_WRITER, "2", "writer", "other"]))?;
+        thread::sleep(Duration::from_millis(delay_ms));
+        cluster.pause(paused)?;
+        let reader_wins = thread::scope(|scope| {
+            let resumed = scope.spawn(|| {
+                thread::sleep(Duration::from_millis(1_800));
+                cluster.resume(paused)
+            });
+            let wins = reader.call(&["EVAL", READER, "2", "writer", "reader:1"]);
+            resumed.join().expect("the resumption does not panic")?;
+            anyhow::Ok(wins? == Reply::Integer(1))
+        })?;
+        step!("the reader wins: {reader_wins}; the writer gets {}", writer.receive()?);
+        cluster.await_all_up(&cluster.founders())?;
+        let locks = eventually("a read works", || reader.expect(&["EXISTS", "writer"]))?;
+        ensure!(!reader_wins || locks == Reply::Integer(0), "both have won");
+    }
+    Ok(())
+}
+
+/// Runs `background` again and again until `check` has ended.
+fn beside(
+    mut background: impl FnMut() -> Result<()> + Send,
+    check: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let is_done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let repeated = scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                background()?;
+            }
+            Ok(())
+        });
+        let checked = check();
+        is_done.store(true, Ordering::Relaxed);
+        repeated.join().expect("the client does not panic").and(checked)
+    })
+}
+
+fn number(client: &mut Connection, key: &str) -> Result<i64> {
+    Ok(client.expect(&["GET", key])?.text().map_or(Ok(0), |it| it.parse())?)
+}
+
+/// Each lease is created after the one before it has expired.
+fn list_beside_expiring_leases(cluster: &Cluster) -> Result<()> {
+    let mut clients = Clients::connect(cluster, &[1, 2], "7")?;
+    let [lister, holder, ..] = &mut clients.0[..] else { bail!("too few clients") };
+    fill(holder, 3_000)?;
+    let mut lease = 0;
+    let renew = || {
+        if holder.expect(&["EXISTS", &format!("lease:{lease}")])? == Reply::Integer(0) {
+            lease += 1;
+            thread::sleep(Duration::from_millis(5));
+            holder.expect(&["SET", &format!("lease:{lease}"), "1", "PX", "15"])?;
+        }
+        Ok(())
+    };
+    beside(renew, || {
+        (0..20).try_for_each(|_| {
+            let listed = lister.expect(&["KEYS", "lease:*"])?;
+            ensure!(items(&listed)?.len() <= 1, "{listed}");
+            Ok(())
+        })
+    })
+}
+
+/// A copy that arrives after a read of its target must have every earlier write of its source.
+fn copy_beside_a_writer(cluster: &Cluster) -> Result<()> {
+    let (mut sources, mut targets) =
+        (Clients::connect(cluster, &[1, 2], "8")?, Clients::connect(cluster, &[2], "9")?);
+    let [copier, writer, ..] = &mut sources.0[..] else { bail!("too few clients") };
+    let (mut written, mut copied) = (0, 0);
+    let write_and_read = || {
+        writer.expect(&["SET", "version", &(written + 1).to_string()])?;
+        let found = number(&mut targets.0[0], "version")?;
+        ensure!(found == copied || found >= written, "{found} has arrived after {written}");
+        (written, copied) = (written + 1, found);
+        Ok(())
+    };
+    let copy = ["COPY", "version", "version", "DB", "9", "REPLACE"];
+    beside(write_and_read, || (0..40).try_for_each(|_| copier.expect(&copy).map(drop)))
+}
+
+/// Only database 10 has a writer, so database 11 must not change between two swaps.
+fn swap_beside_a_pipeline(cluster: &Cluster) -> Result<()> {
+    let (mut writers, mut swappers) =
+        (Clients::connect(cluster, &[2], "10")?, Clients::connect(cluster, &[1], "11")?);
+    let (writer, swapper) = (&mut writers.0[0], &mut swappers.0[0]);
+    let script = "return redis.call('INCRBY', KEYS[1], 1 + #redis.call('KEYS', '*'))";
+    let pipeline = [command(&["EVAL", script, "1", "count"]), command(&["INCR", "count"])].concat();
+    let write = || {
+        writer.send(&pipeline.repeat(10))?;
+        (0..20).try_for_each(|_| {
+            let reply = writer.receive()?;
+            ensure!(reply.error().is_none(), "{reply}");
+            Ok(())
+        })
+    };
+    beside(write, || {
+        (0..6).try_for_each(|_| {
+            swapper.expect(&["SWAPDB", "10", "11"])?;
+            let first = number(swapper, "count")?;
+            (0..20).try_for_each(|_| {
+                ensure!(number(swapper, "count")? == first, "the count has changed from {first}");
+                Ok(())
+            })
+        })
+    })
+}
+
+#[test]
+#[ignore = "long"]
+fn commands_of_several_requests_take_effect_at_one_moment() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    list_beside_expiring_leases(&cluster)?;
+    copy_beside_a_writer(&cluster)?;
+    swap_beside_a_pipeline(&cluster)
 }
 
 fn check_moments(count: u16, presets: &[&str], rounds: usize, keys: usize) -> Result<()> {
@@ -350,7 +522,11 @@ fn a_program_lists_in_its_own_order_and_with_many_patterns() -> Result<()> {
     }
 
     step!("one node's cluster port flushes the whole database");
-    Connection::open(cluster.addresses(2).cluster)?.expect(&["FLUSHDB"])?;
-    ensure!(client.expect(&["DBSIZE"])? == Reply::Integer(0));
+    let script = "redis.call('KEYS', '*') return redis.call('FLUSHDB')";
+    for flush in [&["FLUSHDB"][..], &["EVAL", script, "0"]] {
+        fill(&mut client, 50)?;
+        Connection::open(cluster.addresses(2).cluster)?.expect(flush)?;
+        ensure!(client.expect(&["DBSIZE"])? == Reply::Integer(0));
+    }
     Ok(())
 }

@@ -54,6 +54,8 @@ pub enum Step {
         /// Whether the member must still have its hold.
         is_held: bool,
     },
+    /// Keep the hold for this many milliseconds even if the router falls silent, because its write may still take effect.
+    Reserve(u32),
     /// End the turn and the hold.
     Release,
     /// Renew the lease.

@@ -3,6 +3,9 @@
 use crate::mutations::{Bugs, Mutation, ProtocolRule};
 use moim_commands::SizeLimits;
 
+/// A request that may wait for another data centre gets this many timeouts. It can take ten round trips.
+pub const FAR_TIMEOUTS: u32 = 3;
+
 /// The maximum size of the strings and small collections that one step keeps in memory. For further keys, it only records
 /// that they exist. A node with little memory has a lower limit.
 pub const KEPT_BYTES_MAX: u64 = 128 << 20;

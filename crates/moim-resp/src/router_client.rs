@@ -86,11 +86,7 @@ impl Client for Connection {
     ) -> LocalFuture<'static, Result<(), Reply>> {
         Box::pin(async move {
             access::note_script_flush(&self);
-            let walk = Walk::everywhere(
-                &self.server.router,
-                self.routing.request(b"", moim_protocol::api::Action::Get),
-            )?;
-            flush::flush_others(&self.server, &walk, namespace).await
+            flush::flush_others(&self, namespace).await
         })
     }
 

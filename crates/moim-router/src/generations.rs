@@ -1,15 +1,30 @@
 //! Moves connections to the current generations of their namespaces.
 //!
-//! A session's ids belong to the table of generations that it has last followed. It follows between two commands, so all
-//! requests of a command use the same generation.
+//! A session's ids belong to the table of generations that it has last followed. It follows between two commands, once
+//! the earlier ones have ended. A request that is submitted after a replacement goes to the generation that has taken its id's place.
 
 use std::rc::Rc;
 
+use moim_commands::Reply;
 use moim_core::NamespaceId;
 use moim_core::clock::Dot;
+use moim_protocol::Request;
+use moim_protocol::api::Action;
 use moim_protocol::membership::{Generation, Generations};
+use moim_protocol::program::Watched;
 
 use crate::{Router, Routing};
+
+/// The most times that a command starts again because its keys were swapped or flushed.
+pub const REPLACEMENTS_MAX: usize = 16;
+
+/// The error after [`REPLACEMENTS_MAX`] attempts.
+pub(crate) fn keeps_being_replaced() -> Reply {
+    Reply::error(format!(
+        "TRYAGAIN the database was swapped or flushed, or a server failed, during each of {REPLACEMENTS_MAX} attempts; nothing \
+         was changed"
+    ))
+}
 
 /// A shared table of generations. It is empty until a namespace has been replaced.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +42,18 @@ impl Table {
 
     fn origin_of(&self, id: NamespaceId) -> NamespaceId {
         self.0.as_ref().and_then(|it| it.origin_of(id)).unwrap_or(id)
+    }
+
+    /// Marks a watched key of this origin as changed if a replacement since this table may have changed it.
+    fn update_watched(&self, now: &Self, origin: NamespaceId, seen: &mut Watched) {
+        // As in Redis, a swap changes no key that is missing before and after. A flush may hide a write. No value has the last dot.
+        if self.of(origin) != now.of(origin) {
+            let is_flushed = self.of(origin).swap == now.of(origin).swap;
+            if is_flushed || seen.live.is_some() {
+                seen.live = Some(Dot::LAST);
+            }
+            seen.context = None;
+        }
     }
 }
 
@@ -63,6 +90,53 @@ impl Routing {
         self.session.borrow().generations.origin_of(id)
     }
 
+    /// The id in the session of the namespace with this origin.
+    pub fn generation_of(&self, origin: NamespaceId) -> NamespaceId {
+        self.session.borrow().generations.of(origin).id
+    }
+
+    /// The generation that has taken the place of an id of the session. A dropped generation keeps its id, so that its requests fail:
+    /// its successor may have another mode.
+    pub(crate) fn current(&self, id: NamespaceId) -> NamespaceId {
+        let (before, now) = (&self.session.borrow().generations, self.router.generations.borrow());
+        let origin = before.origin_of(id);
+        if before.of(origin) == now.of(origin)
+            || self.router.node.record(|it| it.is_some_and(|it| it.is_superseded(id)))
+        {
+            return id;
+        }
+        self.router.successor(before, id)
+    }
+
+    /// Sends a request to the current generation, if the keys were replaced after its command began.
+    #[inline]
+    pub(crate) fn follow_replacements(&self, request: &mut Request) {
+        if self.is_behind() {
+            self.redirect(request);
+        }
+    }
+
+    #[cold]
+    fn redirect(&self, request: &mut Request) {
+        let origin = self.origin_of(request.namespace);
+        request.namespace = self.current(request.namespace);
+        let programs = match &mut request.action {
+            Action::Run(program) => std::slice::from_mut(&mut **program),
+            Action::Pipeline(programs) => &mut programs[..],
+            _ => &mut [],
+        };
+        let (before, now) = (&self.session.borrow().generations, self.router.generations.borrow());
+        for seen in programs.iter_mut().flat_map(|it| &mut it.watched) {
+            before.update_watched(&now, origin, seen);
+        }
+    }
+
+    /// Whether the next command must wait, because earlier ones still use the session's ids.
+    #[inline]
+    pub fn must_drain(&self) -> bool {
+        self.is_behind() && !self.order.borrow().is_idle()
+    }
+
     /// Moves the session to the current generations. The client must call this before it checks a command.
     #[inline]
     pub fn follow_generations(&self) {
@@ -86,14 +160,7 @@ impl Routing {
         for watched in &mut session.watched {
             let origin = before.origin_of(watched.namespace);
             watched.namespace = self.router.successor(&before, watched.namespace);
-            // As in Redis, a swap changes no key that is missing before and after. A flush may hide a write. No value has the last dot.
-            if before.of(origin) != now.of(origin) {
-                let is_flushed = before.of(origin).swap == now.of(origin).swap;
-                if is_flushed || watched.seen.live.is_some() {
-                    watched.seen.live = Some(Dot::LAST);
-                }
-                watched.seen.context = None;
-            }
+            before.update_watched(&now, origin, &mut watched.seen);
         }
     }
 }

@@ -92,7 +92,9 @@ impl Connection {
         }
         let keys = OwnedArguments::gather(reads.iter().map(|(_, it)| &it.job.request.key[..]));
         let first = &reads[0].1.job.request;
-        let request = Request { key: first.key.clone(), action: Action::GetEach(keys), ..*first };
+        let mut request =
+            Request { key: first.key.clone(), action: Action::GetEach(keys), ..*first };
+        self.follow_replacements(&mut request);
         let connection = self.clone();
         let reply = move |outcome| connection.conclude_joint_reads(reads, outcome);
         self.router.node.submit(request, Box::new(reply));

@@ -69,6 +69,7 @@ pub use call::{Call, Decided, Route, Task, finish};
 pub use client::{Client, CommandNumber, Fill};
 pub use connection::{Connection, Routing};
 pub use dispatch::{Job, Started};
+pub use generations::REPLACEMENTS_MAX;
 pub use host::{Callback, Host, LocalFuture};
 pub use node::{BATCH_BYTES, DISK_PAUSE_PERCENT, LocalNode, PAUSE_POLL_INTERVAL};
 pub use order::Role;

@@ -19,7 +19,7 @@ impl Connection {
     #[inline]
     pub(crate) fn answer_locally(&self, lane: Option<LaneId>, job: &Job) -> Option<Reply> {
         let read = LocalRead::of(&job.request)?;
-        if lane.is_some_and(|lane| self.order.borrow().is_busy(lane)) {
+        if self.is_behind() || lane.is_some_and(|lane| self.order.borrow().is_busy(lane)) {
             return None;
         }
         let found = self.router.node.read_locally(read, &job.request.key)?;

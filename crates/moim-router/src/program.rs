@@ -11,7 +11,7 @@ use moim_commands::program::{
     Unfinished, is_cross_slot, reply_too_large,
 };
 use moim_commands::{
-    EncodedReply, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules,
+    EncodedReply, KeyQuery, Keys, Listings, OwnedArguments, Protocol, Refusal, Reply, Rules,
 };
 use moim_core::NamespaceId;
 use moim_protocol::api::Action;
@@ -22,8 +22,10 @@ use moim_protocol::{Outcome, Request};
 
 use crate::answer::Shape;
 use crate::divided::across;
+use crate::generations::{REPLACEMENTS_MAX, keeps_being_replaced};
 use crate::keyspace::Walk;
 use crate::keyspace::lister::Lister;
+use crate::keyspace::moment::HOLD_LAPSED;
 use crate::sync::oneshot;
 use crate::{
     Connection, Job, LocalFuture, LocalNode, Role, Router, consistent, large_copy, reply_room,
@@ -32,10 +34,6 @@ use crate::{
 
 /// The most times that a program is sent again with more data.
 const ROUNDS_MAX: usize = 100;
-
-/// The reply to a program that has run while some server no longer held its other clients.
-const HOLD_LAPSED: &str = "TIMEOUT this server paused while it ran a script or transaction that lists keys, so that may have taken \
-    effect with an outdated listing; read its keys before you retry";
 
 /// After programs have run on this node's connections for so many nanoseconds, the node's loop gets a turn.
 const LOCAL_WORK_NS_MAX: u64 = 5_000_000;
@@ -134,11 +132,19 @@ impl Plan {
         self
     }
 
-    /// Names the keys that the namespace has just had, so that the step reads them at once.
-    pub(crate) fn with_all_keys(mut self, all: Vec<Bytes>) -> Self {
-        let named: BTreeSet<Bytes> = self.program.keys.iter().cloned().collect();
-        self.program.keys.extend(all.into_iter().filter(|key| !named.contains(key)));
-        self
+    /// Names the keys that `FLUSHDB` has listed, so that the step reads them at once.
+    fn name_flushed_keys(&mut self, connection: &Connection) -> Result<(), Reply> {
+        let program = &mut self.program;
+        let Some(all) = program.code.listings.as_ref().and_then(Listings::flushed).cloned() else {
+            return Ok(());
+        };
+        let (named, before_ms): (BTreeSet<_>, _) =
+            (program.keys.iter().cloned().collect(), program.extra_time_ms());
+        program.keys.extend(all.iter().filter(|key| !named.contains(*key)).cloned());
+        if let Some(timeout_ms) = &mut self.template.timeout_ms {
+            *timeout_ms = timeout_ms.saturating_add(program.extra_time_ms() - before_ms);
+        }
+        self.check_keys(connection)
     }
 
     /// Asks the owner for a wake-up if the program finds nothing (see [`crate::blocking`]).
@@ -299,12 +305,33 @@ impl Plan {
         mut lister: Lister,
     ) -> LocalFuture<'a, Result<(Outcome, Lister), Reply>> {
         Box::pin(async move {
-            let will_write = self.program.access() != Access::Read;
-            lister.hold(self.program.code.listings.get_or_insert_default(), will_write).await?;
-            let (plan, owner, (send, receive)) = (self.clone(), connection.clone(), oneshot());
-            let attempt = async move { send((plan.attempt(&owner).await, lister)) };
-            connection.router.node.spawn_for_client(Box::pin(attempt));
-            Ok(receive.await)
+            let (will_write, named) =
+                (self.program.access() != Access::Read, self.template.namespace);
+            for _ in 0..REPLACEMENTS_MAX {
+                let listings = self.program.code.listings.get_or_insert_default();
+                lister.hold(listings, will_write, &|| connection.current(named)).await?;
+                self.name_flushed_keys(connection)?;
+                if self.program.keys.is_empty() {
+                    return Ok((self.attempt(connection).await, lister));
+                }
+                let (mut request, owner, (send, receive)) =
+                    (self.request(), connection.clone(), oneshot());
+                connection.router.node.spawn_for_client(Box::pin(async move {
+                    let reserved =
+                        if will_write { lister.reserve(&mut request).await } else { Ok(true) };
+                    let outcome = match reserved {
+                        Ok(true) => Ok(Some(owner.ask(request).await)),
+                        other => other.map(|_| None),
+                    };
+                    send((outcome, lister));
+                }));
+                let outcome;
+                (outcome, lister) = receive.await;
+                if let Some(outcome) = outcome? {
+                    return Ok((outcome, lister));
+                }
+            }
+            Err(keeps_being_replaced())
         })
     }
 
@@ -324,7 +351,8 @@ impl Plan {
         Shape::Program.reply(outcome, self.template.namespace, &connection.router.node)
     }
 
-    /// Whether this is a script that has listed keys and then used keys of several slots, as scripts that clear a cache do.
+    /// Whether this is a script that has listed keys and then used keys of several slots, as scripts that clear a cache do. Only a
+    /// `siblings` namespace refuses that in a step.
     fn clears_keys(&self, outcome: &Outcome) -> bool {
         let Program { code, watched, .. } = &self.program;
         let has_listed =
@@ -423,14 +451,39 @@ impl Plan {
                     return Err(consistent::not_atomic("a listing or count of keys"));
                 }
                 need @ (Need::Count | Need::Listing(_) | Need::Scan { .. }) => {
-                    let walk = Walk::of(connection, self.template.clone())?.without_unused_groups();
-                    lister
-                        .supply(&walk, need, self.program.code.listings.get_or_insert_default())
-                        .await?;
+                    self.supply_listing(connection, need, lister).await?;
                 }
             }
             Ok(())
         })
+    }
+
+    /// On the cluster port a listing covers this node's keys, until the program calls `FLUSHDB`.
+    async fn supply_listing(
+        &mut self,
+        connection: &Connection,
+        need: Need,
+        lister: &mut Lister,
+    ) -> Result<(), Reply> {
+        let (code, router) = (&mut self.program.code, &connection.router);
+        let namespace = connection.current(self.template.namespace);
+        let (listings, template) =
+            (code.listings.get_or_insert_default(), Request { namespace, ..self.template.clone() });
+        let is_flush = need == Need::Listing(KeyQuery::FLUSH);
+        if is_flush && connection.client.is_on_cluster_port() {
+            *lister = Lister::default();
+            listings.clear();
+        }
+        let walk = if is_flush || listings.flushed().is_some() {
+            Walk::everywhere(router, template)?
+        } else {
+            Walk::of(connection, template)?
+        };
+        lister.supply(&walk.without_unused_groups(), need, listings).await?;
+        // The listed keys may be in any slots, also on the cluster port.
+        code.may_span |=
+            router.node.namespaces(|all| all.get(namespace).is_some_and(Namespace::has_wide_steps));
+        if is_flush { self.name_flushed_keys(connection) } else { Ok(()) }
     }
 
     /// Starts a script again in the database that it has selected. The script has checked the user's rights.

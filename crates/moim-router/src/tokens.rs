@@ -50,7 +50,8 @@ impl Connection {
     }
 
     /// Submits a request with the token of `MOIM.AFTER`. The callback must call [`Self::note_token`].
-    pub(crate) fn submit_with_token(&self, request: Request, reply: Callback) {
+    pub(crate) fn submit_with_token(&self, mut request: Request, reply: Callback) {
+        self.follow_replacements(&mut request);
         let reply = self.reporting_failure(reply);
         if is_wide(&request.action) {
             let reply = self.noting_wide_step(&request, reply);

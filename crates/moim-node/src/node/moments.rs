@@ -1,6 +1,7 @@
 //! A member's part in the [moments](moim_protocol::moment) of listings. It also carries the questions of this node's router.
 //!
-//! A hold ends by itself if its router's node falls silent, or does not renew its lease.
+//! A hold ends by itself if its router's node falls silent, or does not renew its lease. A hold that is reserved for a
+//! write first waits until that write can no longer take effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,6 +74,8 @@ struct Claim {
     /// The router has the changes before this position.
     since: u64,
     until_mono_ms: u64,
+    /// The hold lasts until then even if the router is silent. It is 0 without a reservation.
+    reserved_mono_ms: u64,
     is_exclusive: bool,
     turn: Grant,
     hold: Grant,
@@ -159,7 +162,12 @@ impl Moments {
 
     pub(super) fn on_peer_down(&mut self, peer: NodeId) {
         self.deferred.retain(|(from, _)| *from != peer);
-        self.by_origin.values_mut().for_each(|it| it.claims.retain(|it| it.via != peer));
+        for database in self.by_origin.values_mut() {
+            database.claims.retain(|it| it.via != peer || it.reserved_mono_ms > 0);
+            for claim in database.claims.iter_mut().filter(|it| it.via == peer) {
+                claim.until_mono_ms = 0;
+            }
+        }
     }
 
     /// Lets the store record the changes that some moment still needs.
@@ -319,7 +327,7 @@ impl Node {
         move |id| self.state.placement.policy(id).is_some_and(|it| it.origin() == origin)
     }
 
-    /// Whether no step is open, and no other moment is halfway through its writes, as a flush is between two batches.
+    /// Whether no step is open, and no other moment is halfway through its write.
     fn is_settled_for(&self, moment: (NodeId, u64), origin: NamespaceId) -> bool {
         let is_writing =
             |it: &Claim| it.is_exclusive && it.is_holding() && (it.router, it.id) != moment;
@@ -362,6 +370,7 @@ impl Node {
                     prefix,
                     since,
                     until_mono_ms,
+                    reserved_mono_ms: 0,
                     is_exclusive: false,
                     turn: Grant::None,
                     hold: Grant::None,
@@ -379,13 +388,20 @@ impl Node {
             (step @ (Step::Turn { .. } | Step::Hold { .. } | Step::Switch), Some(at)) => {
                 return database.want(at, (op, step), origin, state);
             }
-            (Step::Changes { is_held: true, .. }, Some(at)) if claims[at].hold != Grant::Given => {
+            (Step::Changes { is_held: true, .. } | Step::Reserve(_), Some(at))
+                if claims[at].hold != Grant::Given =>
+            {
                 Answer::Lost
+            }
+            (Step::Reserve(lasts_ms), Some(at)) => {
+                claims[at].reserved_mono_ms = now_ms + u64::from(lasts_ms);
+                Answer::Done
             }
             (Step::Changes { since, .. }, Some(at)) => {
                 let claim = &mut claims[at];
                 claim.since = since;
                 let log = logs.entry(claim.namespace).or_default();
+                log.expire(state.now.wall_ms);
                 let changes = |keys| Answer::Changes { keys, until: log.next, is_settled };
                 log.since(since, &claim.prefix).map_or(Answer::Lost, changes)
             }
@@ -393,6 +409,7 @@ impl Node {
                 let claim = &mut claims[at];
                 let has_lasted = claim.hold == Grant::Given;
                 (claim.turn, claim.hold, claim.question) = (Grant::None, Grant::None, None);
+                claim.reserved_mono_ms = 0;
                 if has_lasted { Answer::Done } else { Answer::Lost }
             }
         };
@@ -412,9 +429,11 @@ impl Node {
         let (is_halted, mut moments) =
             (self.state.halted.is_some(), std::mem::take(&mut self.moments));
         for (&origin, database) in &mut moments.by_origin {
-            database.claims.retain(|it| now_ms < it.until_mono_ms && !is_halted);
+            let end_ms = |it: &Claim| it.until_mono_ms.max(it.reserved_mono_ms);
+            database.claims.retain(|it| now_ms < end_ms(it) && !is_halted);
             for claim in &mut database.claims {
-                if !self.state.can_ask(claim.via) || moments.deferred.len() > DEFERRED_MAX {
+                let is_left = !self.state.can_ask(claim.via) && claim.reserved_mono_ms <= now_ms;
+                if is_left || moments.deferred.len() > DEFERRED_MAX {
                     (claim.turn, claim.hold) = (Grant::None, Grant::None);
                 }
             }

@@ -146,6 +146,15 @@ impl Summary {
         ends.max().filter(|&deadline_ms| deadline_ms != u64::MAX)
     }
 
+    /// Like [`Self::deadline_ms`], but a hash also ends with its last field.
+    pub fn end_ms(&self) -> Option<u64> {
+        let fields_end_ms = match self.form {
+            Form::Collection { fields_end_ms: at_ms @ 1.., .. } => Some(at_ms),
+            _ => None,
+        };
+        self.deadline_ms().into_iter().chain(fields_end_ms).min()
+    }
+
     /// Returns the deadline of a collection that still has its elements.
     pub fn collection_deadline_ms(&self) -> Option<u64> {
         if matches!(self.form, Form::Collection { .. }) { self.deadline_ms() } else { None }

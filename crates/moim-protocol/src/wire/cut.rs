@@ -31,6 +31,7 @@ enums! {
         5 => Keep,
         6 => End,
         7 => Switch,
+        8 => Reserve(lasts_ms),
     }
     Answer {
         0 => Done,

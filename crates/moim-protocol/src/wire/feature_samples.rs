@@ -277,6 +277,7 @@ fn moments() -> impl Iterator<Item = CutMessage> {
         Step::Keep,
         Step::End,
         Step::Switch,
+        Step::Reserve(5),
     ];
     let changes = Answer::Changes { keys: vec!["seat:1".into()], until: 6, is_settled: true };
     let answers = [Answer::Done, changes, Answer::Busy, Answer::Lost, Answer::Silent, Answer::Down];

@@ -8,6 +8,7 @@ use moim_protocol::api::{Action, Failure, Intent, NotReady, Queue, Request};
 use moim_protocol::consistent::{Operation as ConsistentOperation, Watch};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::PAIR_BYTES_MAX;
+use moim_protocol::options::FAR_TIMEOUTS;
 use moim_protocol::program::Program;
 use moim_protocol::route::Voting;
 use moim_protocol::target::Target;
@@ -284,9 +285,6 @@ fn check_levels(action: &Action, r: Level, w: Level, copies: u8) -> Result<(), F
     }
     Ok(())
 }
-
-/// A request that may wait for another data centre gets this many timeouts. It can take ten round trips.
-const FAR_TIMEOUTS: u32 = 3;
 
 /// Returns when a request arrived and when it times out. Fails if it has spent its time waiting for the turn.
 fn time_span(

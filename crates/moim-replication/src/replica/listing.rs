@@ -59,6 +59,9 @@ impl KeyListing {
                 entries.omitted += u16::from(is_live);
             } else if is_live || sends_tombstones {
                 entries.keys.push((persisted.slice_ref(key), summary.written, is_live));
+                if is_live {
+                    state.store.key_changes.note_listed(place.namespace, key, &summary);
+                }
             }
         }
         entries

@@ -1,5 +1,5 @@
-//! `FLUSHDB` and `FLUSHALL`. A large database gets a new generation if it can (`replacement`). Otherwise its keys are deleted
-//! while the servers hold its other clients. If they are too many for that, a walk through the partitions deletes most of them first.
+//! `FLUSHDB` and `FLUSHALL`. A large database gets a new generation if it can (`replacement`). Otherwise one step deletes its keys,
+//! or the command is refused. Only a namespace without moments, or one that goes key by key, is emptied by a walk through its partitions.
 //!
 //! A walk over many keys takes minutes. Once it has made progress, a failed request does not end it: it waits, and
 //! resumes at the page that has failed.
@@ -10,14 +10,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use moim_commands::check_flush;
 use moim_core::NamespaceId;
-use moim_protocol::api::Action;
+use moim_protocol::api::{Action, Failure};
 use moim_protocol::membership::Replace;
 use moim_protocol::namespace::Namespace;
+use moim_protocol::program::GROUP_KEYS_MAX;
 use moim_protocol::{Outcome, Request};
-use moim_router::keyspace::Walk;
 use moim_router::keyspace::counts::{Counts, Population};
-use moim_router::{Fill, failure};
+use moim_router::keyspace::{Walk, flush as one_step};
+use moim_router::{Fill, REPLACEMENTS_MAX, failure};
 
+use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
 use super::replacement::Prepared;
@@ -30,10 +32,8 @@ const RETRY_PAUSES_MS: [u64; 8] = [50, 100, 250, 500, 1_000, 2_000, 3_000, 3_000
 const BATCH_KEYS: usize = 1_000;
 
 /// Deleting this many keys costs about as much as a new generation. The number doubles with each flush whose old generations
-/// are still stored, which limits the rate of new ones.
+/// are still stored, which limits the rate of new ones. It stops at [`GROUP_KEYS_MAX`].
 const FEW_KEYS: u64 = 256;
-
-const HOLD_LAPSED: &str = "TIMEOUT this server paused during the flush, so a key that another client renamed may remain; repeat the command";
 
 /// `FLUSHDB [ASYNC|SYNC]`.
 pub(super) fn flushdb(call: &Call<'_>) -> Decided {
@@ -47,114 +47,150 @@ pub(super) fn flushall(call: &Call<'_>) -> Decided {
 
 fn route(call: &Call<'_>, only: Option<NamespaceId>) -> Decided {
     check_flush(call.arguments)?;
-    // A cluster client sends the command to each node that it knows, and it may not know all.
-    let walk =
-        Walk::everywhere(&call.server().router, call.connection.routing.request(b"", Action::Get))?;
-    let server = Rc::clone(call.server());
+    let connection = Rc::clone(call.connection);
     Ok(Route::Task(Box::pin(async move {
-        let mut chosen = choose(&server, |it| only.is_none_or(|only| only == it.origin()));
-        if chosen.is_empty() {
-            // The walk reports that the namespace is deleted.
-            chosen.push((walk.template.namespace, walk.template.namespace));
+        let is_chosen = |origin| only.is_none_or(|only| only == origin);
+        let node = &connection.server.node;
+        if node.namespaces(|all| !all.all().any(|it| is_chosen(it.origin()))) {
+            return failure::reply(&Failure::NoSuchNamespace, connection.namespace(), node);
         }
-        flush(&server, &walk, chosen, true).await.map_or_else(|error| error, |()| Reply::OK)
+        flush_chosen(&connection, &is_chosen).await.map_or_else(|error| error, |()| Reply::OK)
     })))
 }
 
-/// Empties all namespaces except one. They keep their generations, because later commands of a pipeline may be waiting to use them.
+/// Empties all namespaces except one.
 pub(crate) async fn flush_others(
-    server: &RedisServer,
-    walk: &Walk,
+    connection: &Rc<Connection>,
     kept: NamespaceId,
 ) -> Result<(), Reply> {
-    let kept = server.node.namespaces(|all| all.get(kept).map(Namespace::origin));
-    flush(server, walk, choose(server, |it| Some(it.origin()) != kept), false).await
+    let kept = connection.routing.origin_of(kept);
+    flush_chosen(connection, &|origin| origin != kept).await
 }
 
-/// The origins and the ids of some namespaces.
-fn choose(
-    server: &RedisServer,
-    is_chosen: impl Fn(&Namespace) -> bool,
-) -> Vec<(NamespaceId, NamespaceId)> {
-    server.node.namespaces(|all| {
-        all.all().filter(|it| is_chosen(it)).map(|it| (it.origin(), it.id())).collect()
-    })
+/// A concurrent `SWAPDB` may move keys to a namespace that is emptied already. The flush then starts again.
+async fn flush_chosen(
+    connection: &Rc<Connection>,
+    is_chosen: &dyn Fn(NamespaceId) -> bool,
+) -> Result<(), Reply> {
+    let node = &connection.server.node;
+    let origins: Vec<_> = node
+        .namespaces(|all| all.all().map(Namespace::origin).filter(|it| is_chosen(*it)).collect());
+    let swaps = || {
+        let swap = |&origin| node.record(|it| Some(it?.replacements.current.of(origin).swap));
+        origins.iter().map(swap).collect::<Vec<_>>()
+    };
+    let mut has_deleted = false;
+    for _ in 0..REPLACEMENTS_MAX {
+        let before = swaps();
+        if let Err(error) = flush(connection, &origins, &mut has_deleted).await {
+            let is_part = has_deleted && !failure::is_in_doubt(&error);
+            return Err(if is_part { failure::done_in_part(&error) } else { error });
+        } else if origins.len() == 1 || swaps() == before {
+            return Ok(());
+        }
+    }
+    Err(failure::done_in_part(&Reply::error("TRYAGAIN other clients keep swapping databases")))
+}
+
+/// A namespace that is about to be emptied.
+struct Target {
+    origin: NamespaceId,
+    walk: Walk,
+    counts: Option<Counts>,
+    keys: u64,
+}
+
+impl Target {
+    fn fits_step(&self, routed: &moim_router::Connection) -> bool {
+        self.walk.origin_with_moments().is_some()
+            && self.keys <= one_step::keys_max(routed, self.walk.template.namespace) as u64
+    }
+
+    /// Whether the namespace's settings accept a flush that is not atomic.
+    fn may_walk(&self) -> bool {
+        let (node, id) = (&self.walk.router.node, self.walk.template.namespace);
+        self.walk.origin_with_moments().is_none()
+            || node.namespaces(|all| all.get(id).is_some_and(Namespace::goes_key_by_key))
+    }
 }
 
 async fn flush(
-    server: &RedisServer,
-    walk: &Walk,
-    chosen: Vec<(NamespaceId, NamespaceId)>,
-    may_replace: bool,
+    connection: &Rc<Connection>,
+    origins: &[NamespaceId],
+    has_deleted: &mut bool,
 ) -> Result<(), Reply> {
-    let ids: Vec<_> = chosen.iter().map(|(_, id)| *id).collect();
-    let mut left: Vec<_> = chosen.into_iter().zip(walk.current_counts(&ids).await).collect();
-    let large = left.iter().filter(|((origin, _), counts)| {
-        may_replace && is_worth_replacing(server, walk, *origin, counts.as_ref(), 0)
-    });
-    let large: Vec<_> = large.map(|((origin, _), _)| *origin).collect();
-    let mut has_deleted = false;
-    if !large.is_empty()
-        && let Ok(prepared) = Prepared::new(server, Replace::Flush(large.clone())).await
-    {
+    let (server, routed) = (&*connection.server, connection.routed());
+    let (large, left): (Vec<_>, Vec<_>) = targets(connection, origins)
+        .await?
+        .into_iter()
+        .partition(|it| is_worth_replacing(server, it.origin, it.keys, 0));
+    let replaced: Vec<_> = large.iter().map(|it| it.origin).collect();
+    let mut prepared = None;
+    if !replaced.is_empty() {
+        prepared = Prepared::new(server, Replace::Flush(replaced)).await.ok();
+    }
+    let left: Vec<_> =
+        left.into_iter().chain(large.into_iter().filter(|_| prepared.is_none())).collect();
+    if let Some(refused) = left.iter().find(|it| !it.fits_step(&routed) && !it.may_walk()) {
+        return Err(one_step::too_large(&routed, refused.walk.template.namespace));
+    }
+    if let Some(prepared) = prepared {
         prepared.commit().await?;
-        // A concurrent `SWAPDB` may have moved a large generation to a database that is not replaced.
-        let current =
-            choose(server, |it| left.iter().any(|((origin, _), _)| *origin == it.origin()));
-        left.retain(|((_, id), _)| current.iter().any(|(_, current)| current == id));
-        has_deleted = true;
+        *has_deleted = true;
     }
     // A new generation drops the caches of clients by itself.
     if left.is_empty() {
         return Ok(());
     }
     let _caches = CacheReset(server);
-    for ((_, id), counts) in left {
-        let mut walk = walk.clone();
-        walk.template.namespace = id;
-        let walk = walk.without_unused_groups();
-        let keys = counts.as_ref().map_or_else(
-            || server.node.handle().view(|node| node.namespace_usage(id).keys),
-            |it| Population::of(it, server.node.now().wall_ms).keys,
-        );
-        // The names of all keys must fit in memory, as those of one `DEL` do.
-        let held_keys_max = server.node.handle().view(|node| node.options().size_limits().keys);
-        if keys > held_keys_max as u64 || walk.origin_with_moments().is_none() {
-            let mut walk = walk.clone();
-            walk.partitions
-                .retain(|it| counts.as_ref().is_none_or(|counts| counts.contains_key(it)));
-            delete(server, &walk, Vec::new(), &mut has_deleted).await?;
+    for mut target in left {
+        if target.fits_step(&routed) {
+            match one_step::in_one_step(&routed, target.origin, target.keys == 0).await {
+                Err(error) if error.has_code(&["TOOLARGE"]) && target.may_walk() => {}
+                result => {
+                    result?;
+                    *has_deleted |= target.keys > 0;
+                    continue;
+                }
+            }
         }
-        delete_at_one_moment(server, walk, &mut has_deleted).await?;
+        let Target { walk, counts, .. } = &mut target;
+        walk.partitions.retain(|it| counts.as_ref().is_none_or(|counts| counts.contains_key(it)));
+        delete(server, walk, has_deleted).await?;
     }
     Ok(())
 }
 
-/// Deletes all keys during a hold, so that none can escape under another name.
-async fn delete_at_one_moment(
-    server: &RedisServer,
-    mut walk: Walk,
-    has_deleted: &mut bool,
-) -> Result<(), Reply> {
-    match walk.hold_all_keys().await {
-        Ok(None) => Ok(()),
-        Ok(Some((mut moment, keys))) => {
-            walk.partitions.clear();
-            delete(server, &walk, keys, has_deleted).await?;
-            if moment.release().await { Ok(()) } else { Err(Reply::error(HOLD_LAPSED)) }
-        }
-        Err(error) if *has_deleted && failure::is_transient(&error) => {
-            Err(failure::done_in_part(&error))
-        }
-        Err(error) => Err(error),
-    }
+/// Counts the keys of these namespaces on all nodes. A cluster client sends a flush to each node that it knows, and it may not know all.
+async fn targets(connection: &Connection, origins: &[NamespaceId]) -> Result<Vec<Target>, Reply> {
+    let server = &connection.server;
+    let walk = Walk::everywhere(&server.router, connection.routing.request(b"", Action::Get))?;
+    let (origins, ids): (Vec<_>, Vec<_>) = server.node.namespaces(|all| {
+        origins.iter().filter_map(|&origin| Some((origin, all.by_origin(origin)?.id()))).unzip()
+    });
+    let counts = walk.current_counts(&ids).await;
+    let target = |((origin, id), counts): ((_, _), Option<Counts>)| {
+        let mut walk = walk.clone();
+        walk.template.namespace = id;
+        let keys = keys_of(server, id, counts.as_ref());
+        Target { origin, walk: walk.without_unused_groups(), counts, keys }
+    };
+    Ok(origins.into_iter().zip(ids.iter().copied()).zip(counts).map(target).collect())
 }
 
-/// Drops the caches of clients when a walk ends. A walk also ends early if its client has left.
+fn keys_of(server: &RedisServer, id: NamespaceId, counts: Option<&Counts>) -> u64 {
+    counts.map_or_else(
+        || server.node.handle().view(|node| node.namespace_usage(id).keys),
+        |it| Population::of(it, server.node.now().wall_ms).keys,
+    )
+}
+
+/// Drops the caches of clients when a flush ends. It also ends early if its client has left.
 struct CacheReset<'a>(&'a RedisServer);
 
 impl Drop for CacheReset<'_> {
     fn drop(&mut self) {
+        self.0.keyspace_lines.clear();
         self.0.drop_client_caches();
     }
 }
@@ -167,8 +203,8 @@ pub(crate) async fn replace_keys(
     few_keys: u64,
     fill: Fill<'_>,
 ) -> Option<Reply> {
-    let counts = walk.own_counts().await;
-    if !is_worth_replacing(server, walk, origin, counts.as_ref(), few_keys) {
+    let keys = keys_of(server, walk.template.namespace, walk.own_counts().await.as_ref());
+    if !is_worth_replacing(server, origin, keys, few_keys) {
         return None;
     }
     let prepared = Prepared::new(server, Replace::Flush(vec![origin])).await.ok()?;
@@ -179,46 +215,30 @@ pub(crate) async fn replace_keys(
     Some(prepared.commit().await.err().unwrap_or(reply))
 }
 
-/// Whether a namespace should get a new generation. The walk of a transaction on the cluster port covers only some of its keys.
-fn is_worth_replacing(
-    server: &RedisServer,
-    walk: &Walk,
-    origin: NamespaceId,
-    counts: Option<&Counts>,
-    few_keys: u64,
-) -> bool {
-    let now_ms = server.node.now().wall_ms;
+/// Whether a namespace with so many keys should get a new generation.
+fn is_worth_replacing(server: &RedisServer, origin: NamespaceId, keys: u64, few_keys: u64) -> bool {
     let is_large = server.node.handle().view(|node| {
         let Some(record) = node.record() else { return false };
-        let Ok(policy) = record.replaceable(origin, node.namespaces()) else { return false };
-        let keys = counts.map_or_else(
-            || node.namespace_usage(policy.id()).keys,
-            |it| Population::of(it, now_ms).keys,
-        );
         let flushes = record.replacements.open.values().filter(|it| !it.spares.is_empty());
-        keys > flushes.fold(FEW_KEYS, |few, _| few.saturating_mul(2)).max(few_keys)
-            && walk.partitions.len() == usize::from(record.ring.partitions().get())
+        let few = flushes.fold(FEW_KEYS, |few, _| few.saturating_mul(2)).min(GROUP_KEYS_MAX as u64);
+        keys > few.max(few_keys) && record.replaceable(origin, node.namespaces()).is_ok()
     });
     is_large && Prepared::checked(server, Replace::Flush(vec![origin])).is_ok()
 }
 
 pub(super) async fn delete_all(server: &RedisServer, walk: &Walk) -> Result<(), Reply> {
-    delete(server, walk, Vec::new(), &mut false).await
+    let mut has_deleted = false;
+    let deleted = delete(server, walk, &mut has_deleted).await;
+    deleted.map_err(|error| if has_deleted { failure::after_other_parts(error) } else { error })
 }
 
-/// Deletes these keys and all that the walk finds, and sets `has_deleted` once a key may be gone. After that, a consistent namespace no longer
-/// reports the command as not done.
-async fn delete(
-    server: &RedisServer,
-    walk: &Walk,
-    keys: Vec<Bytes>,
-    has_deleted: &mut bool,
-) -> Result<(), Reply> {
+/// Deletes all keys that the walk finds, and sets `has_deleted` once a key may be gone.
+async fn delete(server: &RedisServer, walk: &Walk, has_deleted: &mut bool) -> Result<(), Reply> {
     let (mut pager, mut pauses_ms, mut has_listed) = (walk.pager(0), [].iter(), false);
     let id = walk.template.namespace;
     let is_dropped = || server.node.record(|record| record.is_some_and(|it| it.is_deleted(id)));
-    let mut batch = Batch { keys, successes: 0 };
-    let result = loop {
+    let mut batch = Batch { keys: Vec::new(), successes: 0 };
+    loop {
         let is_listed = pager.position().is_none();
         if is_listed && batch.keys.is_empty() {
             break Ok(());
@@ -245,13 +265,6 @@ async fn delete(
             Some(&pause_ms) => tokio::time::sleep(Duration::from_millis(pause_ms)).await,
             None => break Err(error),
         }
-    };
-    server.keyspace_lines.clear();
-    match result {
-        Err(error) if *has_deleted && failure::is_transient(&error) => {
-            Err(failure::done_in_part(&error))
-        }
-        result => result,
     }
 }
 

@@ -159,7 +159,7 @@ impl<'a> Prepared<'a> {
         }
         let behind = self.await_members(self.patience()).await;
         for hold in &holds {
-            hold.finish_switch().await;
+            hold.finish_switch(matches!(self.purpose, Replace::Swap(_))).await;
         }
         drop(holds);
         if behind.is_empty() || self.exclude_failed_server().await {

@@ -81,7 +81,13 @@ fn select_namespace(connection: &Connection) -> Result<u64, Reply> {
     connection.routing.follow_generations();
     let (node, name) = (&connection.server.node, &connection.server.settings.memcached_namespace);
     let look_up = |all: &Namespaces| {
-        all.by_name(name).map(|policy| (policy.id(), policy.conflict, policy.pair_bytes_max()))
+        let policy = all.by_name(name)?;
+        let mut id = policy.id();
+        // The session may not have followed the latest replacement yet.
+        if id != connection.namespace() {
+            id = connection.routing.generation_of(policy.origin());
+        }
+        Some((id, policy.conflict, policy.pair_bytes_max()))
     };
     let error = match node.namespaces(look_up) {
         Some((id, Conflict::Lww, pair_bytes_max)) => {

@@ -21,6 +21,7 @@ use moim_protocol::consistent::Token;
 use moim_protocol::membership::{ClusterRecord, MemberInfo};
 use moim_protocol::namespace::{Conflict, Namespace, Namespaces, Slots};
 use moim_protocol::options::Options;
+use moim_protocol::program::Program;
 use moim_protocol::pubsub::ChannelRequest;
 use moim_protocol::status::{MemberState, PeerState, PeerView};
 use moim_protocol::{Boot, NodeApi, Now, Outcome, Request};
@@ -314,6 +315,7 @@ impl ServerHost for StagedNode {
 }
 
 fn failure_of(request: &Request) -> Option<Failure> {
+    let is_flush = |it: &Program| it.code.commands[0].borrow().is(0, "flushdb");
     let is_read =
         matches!(request.action, Action::Get | Action::Peek | Action::Fetch | Action::Idle);
     let intent = if is_read { Intent::Read } else { Intent::Write };
@@ -337,7 +339,7 @@ fn failure_of(request: &Request) -> Option<Failure> {
         b"!stopping" => Failure::NotReady(NotReady::Stopping),
         b"!stopped" => Failure::Stopped("no space left on device".to_owned()),
         b"!noquorum" | b"!noquorum2" => Failure::NoQuorum { owners: 3, reachable: 1 },
-        b"!undeletable" if matches!(request.action, Action::Delete { .. }) => {
+        b"!undeletable" if request.action.programs().iter().any(is_flush) => {
             Failure::NoQuorum { owners: 3, reachable: 1 }
         }
         b"!novote" => Failure::NoQuorum { owners: 3, reachable: 2 },

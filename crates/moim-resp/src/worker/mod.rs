@@ -464,6 +464,7 @@ impl Worker {
         };
         self.running.is_none()
             && !self.repeat.holds_later_commands()
+            && !self.connection.routing.must_drain()
             && self.connection.closing() == Closing::Open
             && !self.connection.server.is_draining()
             && flow.len() < settings.pipeline_max

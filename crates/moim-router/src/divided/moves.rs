@@ -1,4 +1,5 @@
-//! `RENAME`, `COPY` and `MSETNX` across the slots of a `siblings` namespace, and `COPY … DB`. Each takes several requests, and only each request is atomic.
+//! `RENAME`, `COPY` and `MSETNX` across the slots of a `siblings` namespace, and `COPY … DB`. Each takes several requests.
+//! `COPY … DB` holds the other clients of both namespaces meanwhile, if they have moments. Otherwise only each request is atomic.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +17,17 @@ use moim_protocol::{Outcome, Request};
 
 use crate::answer::{mismatch, single};
 use crate::divided::{across, uninterrupted};
+use crate::generations::{REPLACEMENTS_MAX, keeps_being_replaced};
+use crate::keyspace::Walk;
+use crate::keyspace::moment::{HOLD_LAPSED, Moment};
+use crate::sync::oneshot;
 use crate::{Call, Connection, Decided, LocalNode, Route, code_of, consistent, failure, route};
 
 /// The most copies that one rename makes. It copies again if another client has written the source.
 const COPIES_PER_RENAME_MAX: usize = 16;
 
 /// The source and the target of a copy or rename.
+#[derive(Clone)]
 struct Move {
     /// The request that reads the source.
     from: Request,
@@ -81,7 +87,8 @@ pub(crate) fn copy_across(call: &Call<'_>) -> Decided {
     }
     let connection = call.connection.clone();
     Ok(Route::Task(Box::pin(async move {
-        let (copied, node) = (plan.copy(&connection).await, &connection.router.node);
+        let (mut plan, node) = (plan, &connection.router.node);
+        let copied = plan.copy_at_one_moment(&connection).await;
         plan.announce(&copied, None, "copy_to", node);
         if matches!(copied, Ok(Moved::NoSource)) {
             node.announce(plan.from.namespace, Class::Miss, "keymiss", &plan.from.key);
@@ -155,10 +162,70 @@ impl Move {
         }
     }
 
-    async fn copy(&self, connection: &Connection) -> Result<Moved, Reply> {
-        let Some(source) = read(&self.from, connection).await? else { return Ok(Moved::NoSource) };
-        let written = self.write(&source, &mut None, connection).await?;
-        Ok(if written { Moved::Done } else { Moved::TargetTaken })
+    /// Copies while the other clients of both namespaces wait. No client can then change the source and still miss the copy.
+    async fn copy_at_one_moment(&mut self, connection: &Connection) -> Result<Moved, Reply> {
+        let named = [self.from.namespace, self.to.namespace];
+        let current = || named.map(|it| connection.current(it));
+        for _ in 0..REPLACEMENTS_MAX {
+            [self.from.namespace, self.to.namespace] = current();
+            let mut holds = self.hold(connection).await?;
+            if [self.from.namespace, self.to.namespace] != current() {
+                continue;
+            }
+            let Some(source) = read(&self.from, connection).await? else {
+                return Ok(Moved::NoSource);
+            };
+            // The write is a task of its own, so that the holds last until its end even if the client leaves.
+            let (plan, owner, (send, receive)) = (self.clone(), connection.clone(), oneshot());
+            connection.router.node.spawn_for_client(Box::pin(async move {
+                send(plan.write_in_holds(&source, &mut holds, &owner).await);
+            }));
+            if let Some(is_written) = receive.await? {
+                return Ok(if is_written { Moved::Done } else { Moved::TargetTaken });
+            }
+        }
+        Err(keeps_being_replaced())
+    }
+
+    /// Holds the namespaces that have moments. It takes them in the order of their origins, as `SWAPDB` does, which prevents a deadlock.
+    async fn hold(&self, connection: &Connection) -> Result<Vec<Moment>, Reply> {
+        let mut walks = BTreeMap::new();
+        for request in [&self.from, &self.to] {
+            let mut walk = Walk::everywhere(&connection.router, request.clone())?;
+            let node = &connection.router.node;
+            let own = node.record(|it| Some(it?.partition_of(request.namespace, &request.key)));
+            walk.partitions.retain(|it| Some(*it) == own);
+            walks.extend(walk.origin_with_moments().map(|origin| (origin, walk)));
+        }
+        let mut holds = Vec::new();
+        for walk in walks.values() {
+            if let Some(mut moment) = Moment::begin(walk, &walk.template.key).await? {
+                moment.hold_settled(&mut [], true).await?;
+                holds.push(moment);
+            }
+        }
+        Ok(holds)
+    }
+
+    /// Like [`Self::write`]. Returns `None` without a change if a hold could not be reserved.
+    async fn write_in_holds(
+        mut self,
+        source: &Source,
+        holds: &mut [Moment],
+        connection: &Connection,
+    ) -> Result<Option<bool>, Reply> {
+        for hold in &mut *holds {
+            if !hold.reserve(&mut self.to).await? {
+                return Ok(None);
+            }
+        }
+        let is_written = self.write(source, &mut None, connection).await?;
+        for hold in holds {
+            if !hold.release().await {
+                return Err(Reply::error(HOLD_LAPSED));
+            }
+        }
+        Ok(Some(is_written))
     }
 
     /// Copies the source, and deletes it if it is unchanged. Otherwise it copies again, so concurrent writes are renamed too.
@@ -278,12 +345,12 @@ impl Move {
     }
 }
 
-/// The value that a request reads, if there is one.
+/// The value that a request reads, if there is one. The read is silent, so it passes a hold.
 async fn read(request: &Request, connection: &Connection) -> Result<Option<Source>, Reply> {
     let node = &connection.router.node;
     let failed = |failure| failure::reply(&failure, request.namespace, node);
     let since_ms = node.now().wall_ms;
-    match node.request(Request { action: Action::Fetch, ..request.clone() }).await {
+    match node.request_silently(Request { action: Action::Fetch, ..request.clone() }).await {
         Outcome::Found(found)
             if found.is_too_large_to_copy()
                 || found

@@ -6,12 +6,14 @@ use bytes::Bytes;
 use moim_commands::glob::literal_prefix;
 use moim_commands::program::Need;
 use moim_commands::{Extent, KeyOrder, KeyQuery, Listings, Reply, ScanListing};
+use moim_core::NamespaceId;
+use moim_protocol::Request;
 
 use super::Walk;
 use super::moment::Moment;
 
 /// The most bytes of the keys that are listed for one program.
-const LISTED_BYTES_MAX: usize = 24 << 20;
+pub(crate) const LISTED_BYTES_MAX: usize = 24 << 20;
 
 #[derive(Default)]
 pub(crate) struct Lister {
@@ -32,6 +34,8 @@ impl Lister {
         if self.moment.is_none() {
             self.moment = Moment::begin(walk, b"").await?;
         }
+        // All listings must cover the same keys, even if a `SWAPDB` has come between them.
+        let walk = &self.moment.as_ref().map_or(walk, Moment::walk).clone();
         if let Need::Listing(query) | Need::Scan { query, .. } = &need
             && self.supply_prefix(walk, query, listings).await
         {
@@ -65,6 +69,7 @@ impl Lister {
         });
         let all = KeyQuery { pattern: [prefix, b"*"].concat().into(), only: None };
         if earlier.is_empty()
+            || *query == KeyQuery::FLUSH
             || self.is_prefix_too_wide
             || query.only.is_some()
             || earlier.contains(&query)
@@ -82,11 +87,13 @@ impl Lister {
         self.moment.is_some()
     }
 
-    /// Holds the namespace unless it is held already, and brings the listings up to date.
+    /// Holds the namespace unless it is held already, and brings the listings up to date. `current` returns the generation in
+    /// which the program would run.
     pub(crate) async fn hold(
         &mut self,
         listings: &mut Listings,
         will_write: bool,
+        current: &dyn Fn() -> NamespaceId,
     ) -> Result<(), Reply> {
         let Some(moment) = self.moment.as_mut().filter(|it| !it.is_holding()) else {
             return Ok(());
@@ -97,11 +104,10 @@ impl Lister {
         let mut lists: Vec<_> =
             all.iter().map(|(query, keys)| ((*query).clone(), keys.to_vec())).collect();
         moment.keep(&mut lists, will_write).await?;
-        if moment.has_moved() {
+        if moment.walk().template.namespace != current() {
             // The program asks for its listings again, which begins another moment.
-            (self.moment, listings.count) = (None, None);
-            listings.patterns.clear();
-            listings.scans.iter_mut().for_each(Vec::clear);
+            self.moment = None;
+            listings.clear();
             return Ok(());
         }
         for ((_, keys), (_, exact)) in all.into_iter().zip(lists) {
@@ -111,6 +117,14 @@ impl Lister {
             *count = moment.walk().clone().size().await?;
         }
         Ok(())
+    }
+
+    /// See [`Moment::reserve`].
+    pub(crate) async fn reserve(&mut self, write: &mut Request) -> Result<bool, Reply> {
+        match &mut self.moment {
+            Some(moment) => moment.reserve(write).await,
+            None => Ok(true),
+        }
     }
 
     /// Lets the other clients go on. Returns false if a server had done so already.

@@ -8,6 +8,7 @@
 //! results of all nodes.
 
 pub mod counts;
+pub mod flush;
 pub(crate) mod lister;
 pub mod moment;
 pub mod pager;
@@ -26,6 +27,7 @@ use moim_protocol::{Outcome, Request};
 use self::moment::Moment;
 use self::pager::Pager;
 use crate::answer::mismatch;
+use crate::generations::{REPLACEMENTS_MAX, keeps_being_replaced};
 use crate::{Call, Connection, Decided, LocalFuture, LocalNode, Route, Router, failure};
 
 /// The most pages without a live key that one `SCAN` reads. This limits its latency.
@@ -42,9 +44,6 @@ const STEPS_AT_ONCE: usize = 1 << 18;
 
 /// The step count is checked after this many bytes of a key. With the longest pattern, they use about all steps before a yield.
 const PART_BYTES: usize = 4_096;
-
-/// A hold of a namespace, and all its keys.
-pub type HeldKeys = (Moment, Vec<Bytes>);
 
 /// The partitions and the namespace that a command lists.
 #[derive(Clone)]
@@ -122,38 +121,27 @@ impl Walk {
         Ok(self.list_from(query, (0, usize::MAX), bytes_max).await?.1)
     }
 
+    /// Like [`Self::list`], for the generation that is current when the listing ends.
     async fn list_at_one_moment(
-        &self,
+        mut self,
+        connection: &Connection,
         query: KeyQuery,
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, Reply> {
-        let moment = Moment::begin(self, literal_prefix(&query.pattern)).await?;
-        let keys = self.list(&query, bytes_max).await?;
-        let mut lists = [(query, keys)];
-        if let Some(mut moment) = moment {
-            moment.settle(&mut lists).await?;
+        let named = self.template.namespace;
+        for _ in 0..REPLACEMENTS_MAX {
+            self.template.namespace = connection.current(named);
+            let moment = Moment::begin(&self, literal_prefix(&query.pattern)).await?;
+            let mut lists = [(query.clone(), self.list(&query, bytes_max).await?)];
+            if let Some(mut moment) = moment {
+                moment.settle(&mut lists).await?;
+            }
+            if self.template.namespace == connection.current(named) {
+                let [(_, keys)] = lists;
+                return Ok(keys);
+            }
         }
-        let [(_, keys)] = lists;
-        Ok(keys)
-    }
-
-    /// Holds the namespace for a write, and returns all its keys. Returns `None` if it is empty, or has no moments.
-    pub fn hold_all_keys(&self) -> LocalFuture<'_, Result<Option<HeldKeys>, Reply>> {
-        Box::pin(async {
-            let Some(mut moment) = Moment::begin(self, b"").await? else { return Ok(None) };
-            let query = KeyQuery { pattern: "*".into(), only: None };
-            let mut lists = [(query.clone(), self.list(&query, usize::MAX).await?)];
-            if moment.catch_up(&mut lists).await? && lists[0].1.is_empty() {
-                return Ok(None);
-            }
-            moment.hold_settled(&mut lists, true).await?;
-            if moment.has_moved() {
-                drop(moment);
-                return self.hold_all_keys().await;
-            }
-            let [(_, keys)] = lists;
-            Ok(Some((moment, keys)))
-        })
+        Err(keeps_being_replaced())
     }
 
     /// Like [`Self::list`], but begins at a cursor, and stops once it has `count` keys. Also returns the next cursor.
@@ -275,9 +263,10 @@ impl Sieve {
 pub(crate) fn keys(call: &Call<'_>) -> Decided {
     let query = KeyQuery { pattern: Bytes::copy_from_slice(call.get(1)), only: None };
     let walk = Walk::narrow(call.connection)?;
-    let bytes_max = call.router().settings.output_bytes_max;
+    let (connection, bytes_max) =
+        (call.connection.clone(), call.router().settings.output_bytes_max);
     Ok(Route::Task(Box::pin(async move {
-        let keys = match walk.list_at_one_moment(query, bytes_max).await {
+        let keys = match walk.list_at_one_moment(&connection, query, bytes_max).await {
             Ok(keys) => keys,
             Err(error) => return error,
         };

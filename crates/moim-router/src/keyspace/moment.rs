@@ -4,10 +4,12 @@
 //! 2. **Settle.** The router fetches those changes, and reads the changed keys again. The listings are exact once a majority of each
 //!    partition's owners has no further change and no open step.
 //! 3. **Hold.** If the changes go on, or the caller will write, all members first hold their clients' requests.
+//! 4. **Reserve.** Before a write, the members promise to keep the hold until that write's deadline.
 //!
 //! So a hold lasts for the changes and the caller's write, and not for the listing. A member that does not answer is *absent*. The
 //! others defer its messages during a hold, so its clients cannot write either.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,9 +19,11 @@ use moim_commands::{KeyQuery, Reply};
 use moim_core::quorum::Level;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::Action;
-use moim_protocol::membership::FeatureLevel;
+use moim_protocol::membership::{ClusterRecord, FeatureLevel};
 use moim_protocol::moment::{Answer, LEASE_MS, Question, Step};
 use moim_protocol::namespace::Conflict;
+use moim_protocol::options::FAR_TIMEOUTS;
+use moim_protocol::program::Program;
 use moim_protocol::rule::Safeguard;
 use moim_protocol::{Outcome, Request};
 
@@ -34,8 +38,16 @@ const TURN_WAIT_MS: u64 = 30_000;
 /// The longest wait for silent members if the others are too few, in milliseconds. A hold waits as long for open steps.
 const PATIENCE_MS: u64 = 1_000;
 
-/// The most listed keys that are read again during a hold, to find those that have expired.
-const REREAD_KEYS_MAX: usize = 1_000;
+/// A reservation exceeds the timeout of its write by this many default timeouts. One is for the members' answers, and the others
+/// for the extensions of a deadline.
+const RESERVED_TIMEOUTS: u32 = 4;
+
+/// A held write gets at most this many timeouts beyond its default, because the other clients wait as long if its node fails.
+const WRITE_TIMEOUTS_MAX: u32 = 2;
+
+/// The reply to a command that has run while some server no longer held its other clients.
+pub(crate) const HOLD_LAPSED: &str = "TIMEOUT a server paused or restarted while this command held the other clients of its \
+    database; read its keys before you retry";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -57,6 +69,8 @@ struct Asker {
     id: u64,
     origin: NamespaceId,
     all: Vec<NodeId>,
+    /// The length of the reservation, which is renewed with the lease.
+    reserved_ms: Cell<Option<u32>>,
 }
 
 impl Asker {
@@ -109,13 +123,14 @@ impl Moment {
         let own = node.borrow_node().info().member.node;
         let members: BTreeMap<_, _> = ids.into_iter().chain([own]).map(|it| (it, 0)).collect();
         let all = members.keys().copied().collect();
-        let asker = Rc::new(Asker { walk: walk.clone(), id: walk.router.draw(), origin, all });
+        let (id, reserved_ms) = (walk.router.draw(), Cell::new(None));
+        let asker = Rc::new(Asker { walk: walk.clone(), id, origin, all, reserved_ms });
         let (renewed, timer) = (Rc::downgrade(&asker), node.clone());
         node.spawn(Box::pin(async move {
             loop {
                 timer.sleep(Duration::from_millis(LEASE_MS / 10)).await;
                 let Some(asker) = renewed.upgrade() else { return };
-                asker.tell_all(&Step::Keep);
+                asker.tell_all(&asker.reserved_ms.get().map_or(Step::Keep, Step::Reserve));
             }
         }));
         let mut this = Self { asker, members, changed: BTreeSet::new(), is_holding: false };
@@ -132,11 +147,6 @@ impl Moment {
         self.is_holding
     }
 
-    /// Whether a `SWAPDB` has given the listed keys to another database. A hold then stops the wrong clients.
-    pub(super) fn has_moved(&self) -> bool {
-        self.walk().origin_with_moments().is_some_and(|it| it != self.asker.origin)
-    }
-
     /// Corrects listings that began after the moment, so that they show one state. Holds the namespace only if it must.
     pub(super) async fn settle(&mut self, lists: &mut Lists) -> Result<(), Reply> {
         if self.catch_up(lists).await? { Ok(()) } else { self.hold_settled(lists, false).await }
@@ -148,18 +158,37 @@ impl Moment {
         if !self.walk().node().keeps(Safeguard::HeldListings) {
             return Ok(());
         }
-        self.hold_settled(lists, will_write).await?;
-        // An expiry is no write, so no member has recorded it.
-        if lists.iter().map(|it| it.1.len()).sum::<usize>() <= REREAD_KEYS_MAX {
-            for (query, listed) in lists.iter_mut().filter(|it| !it.1.is_empty()) {
-                *listed = self.walk().existing(std::mem::take(listed), query.only).await?;
-            }
+        self.hold_settled(lists, will_write).await
+    }
+
+    /// Makes the hold outlast a write even if this node falls silent. The caller must then submit the write at once.
+    /// Returns false and ends the hold if a member has failed or was slow.
+    pub(crate) async fn reserve(&mut self, write: &mut Request) -> Result<bool, Reply> {
+        if !self.is_holding {
+            return Ok(true);
         }
-        Ok(())
+        let node = self.walk().node().clone();
+        let usual_ms = node.borrow_node().options().request_timeout_ms;
+        let is_far = node.record(|it| it.is_some_and(ClusterRecord::spans_data_centres));
+        let extra = write.action.programs().iter().map(Program::extra_time_ms);
+        let timeouts = if is_far { FAR_TIMEOUTS } else { 1 };
+        let default_ms = extra.fold(usual_ms.saturating_mul(timeouts), u32::saturating_add);
+        let longest_ms = default_ms.saturating_add(usual_ms.saturating_mul(WRITE_TIMEOUTS_MAX));
+        write.timeout_ms = write.timeout_ms.map(|it| it.min(longest_ms));
+        let timeout_ms = write.timeout_ms.unwrap_or(default_ms);
+        let lasts_ms = timeout_ms.saturating_add(usual_ms.saturating_mul(RESERVED_TIMEOUTS));
+        let (members, deadline) = (self.members.len(), node.deadline(usual_ms.into()));
+        self.asker.reserved_ms.set(Some(lasts_ms));
+        self.ask(&|_| Step::Reserve(lasts_ms)).await?;
+        let is_reserved = self.members.len() == members && Some(node.uptime()) < deadline;
+        if !is_reserved {
+            self.release().await;
+        }
+        Ok(is_reserved)
     }
 
     /// Applies the changes while clients go on. Returns whether the listings are exact.
-    pub(super) async fn catch_up(&mut self, lists: &mut Lists) -> Result<bool, Reply> {
+    async fn catch_up(&mut self, lists: &mut Lists) -> Result<bool, Reply> {
         for _ in 0..FREE_ROUNDS_MAX {
             if self.apply_changes(lists).await? {
                 return Ok(true);
@@ -169,7 +198,7 @@ impl Moment {
     }
 
     /// Holds the namespace until the listings are exact, and keeps the hold.
-    pub(super) async fn hold_settled(
+    pub(crate) async fn hold_settled(
         &mut self,
         lists: &mut Lists,
         is_exclusive: bool,
@@ -199,9 +228,15 @@ impl Moment {
         self.hold(Step::Switch, true).await
     }
 
-    /// Waits briefly for the requests that have begun in the former generation.
-    pub async fn finish_switch(&self) {
-        self.ask_once(&Step::Hold { is_exclusive: true, absent: Vec::new() }).await;
+    /// Waits for the requests that have begun in the former generation. It waits only briefly unless that generation `stays_in_use`.
+    pub async fn finish_switch(&self, stays_in_use: bool) {
+        let (node, step) =
+            (self.walk().node(), Step::Hold { is_exclusive: true, absent: Vec::new() });
+        let deadline = node.deadline(TURN_WAIT_MS);
+        while self.ask_once(&step).await.into_iter().any(|it| answer_of(it) == Answer::Busy)
+            && stays_in_use
+            && Some(node.uptime()) < deadline
+        {}
     }
 
     async fn ask_once(&self, step: &Step) -> Vec<Outcome> {
@@ -236,6 +271,7 @@ impl Moment {
         if !std::mem::take(&mut self.is_holding) {
             return true;
         }
+        self.asker.reserved_ms.set(None);
         self.ask_once(&Step::Release).await.into_iter().all(|it| answer_of(it) != Answer::Lost)
     }
 

@@ -3,9 +3,8 @@
 //! Its messages then have the order of its writes, and no client sees the empty database. The subscribers are counted and the keys
 //! are listed just before the step. A transaction that begins by flushing a large database runs in a new generation instead.
 
-use bytes::Bytes;
 use moim_commands::program::{Channel, reply_too_large};
-use moim_commands::{Flag, KeyQuery, Reply, WRITTEN_BYTES_MAX, check_flush};
+use moim_commands::{Flag, Reply, check_flush};
 use moim_protocol::Request;
 use moim_protocol::namespace::{Conflict, Namespace};
 use moim_protocol::program::GROUP_KEYS_MAX;
@@ -14,8 +13,9 @@ use moim_protocol::pubsub::Publication;
 use super::atomic::uses_keys;
 use super::steps::{Item, Kind, elements};
 use crate::keyspace::Walk;
+use crate::keyspace::lister::LISTED_BYTES_MAX;
 use crate::session::Watched;
-use crate::{Connection, Fill, Plan, failure, program, script};
+use crate::{Connection, Fill, Plan, consistent, failure, program, script};
 
 /// The most pairs of a message and a pattern that are matched to count the subscribers.
 const MATCHES_MAX: usize = 20_000;
@@ -56,11 +56,11 @@ pub(super) async fn run(
     let mut plan = Plan::transaction(connection, template, commands, watched).with_texts(texts);
     let has_flush = members.iter().copied().any(flushes);
     if has_flush {
-        match list_keys(connection, template).await? {
-            // The flush makes room in a full namespace.
-            Ok(keys) => plan = plan.with_all_keys(keys).ignoring_limit(),
-            Err(error) => return Some(Err(error)),
+        if !can_flush(connection, template) {
+            return None;
         }
+        // The flush makes room in a full namespace.
+        plan = plan.ignoring_limit();
     }
     let reply = plan.run(connection).await;
     let replies = elements(&reply);
@@ -93,7 +93,7 @@ async fn run_in_new_generation(connection: &Connection, members: &[&Item]) -> Op
         let plan = Plan::transaction(connection, &template, commands, Vec::new());
         Box::pin(plan.ignoring_limit().run(connection))
     });
-    let walk = Walk::of(connection, template.clone()).ok()?;
+    let walk = Walk::everywhere(&connection.router, template.clone()).ok()?;
     // A step is preferred, because it takes effect on all servers at the same moment.
     let few_keys = GROUP_KEYS_MAX as u64;
     connection
@@ -105,7 +105,10 @@ async fn run_in_new_generation(connection: &Connection, members: &[&Item]) -> Op
 
 fn is_too_large(connection: &Connection, reply: &Reply) -> bool {
     let too_long = reply_too_large(connection.router.settings.output_bytes_max);
-    program::limit_of(reply).is_some() || reply.error_text() == too_long.error_text()
+    program::limit_of(reply).is_some()
+        || [too_long, reply_too_large(LISTED_BYTES_MAX)]
+            .iter()
+            .any(|it| reply.error_text() == it.error_text())
 }
 
 /// The positions of the step's commands, and the template for its request.
@@ -153,23 +156,11 @@ async fn count_deliveries(connection: &Connection, members: &[&Item]) -> Option<
         .then(|| channels.iter().map(|it| counts.deliveries(it.as_ref()?)).collect())
 }
 
-/// Lists the keys of a namespace, if one step can delete them all.
-async fn list_keys(
-    connection: &Connection,
-    template: &Request,
-) -> Option<Result<Vec<Bytes>, Reply>> {
-    let namespace = template.namespace;
+/// Whether one step may use all keys of a namespace.
+fn can_flush(connection: &Connection, template: &Request) -> bool {
     let has_one_slot = |it: &Namespace| it.only_slot().is_some() && it.conflict == Conflict::Lww;
-    let is_one_scope = connection.may_span(namespace)
-        || connection.router.node.namespaces(|all| all.get(namespace).is_some_and(has_one_slot));
-    if !is_one_scope || connection.client.is_on_cluster_port() {
-        return None;
-    }
-    let bytes_max = usize::try_from(WRITTEN_BYTES_MAX / 4).ok()?;
-    let walk = Walk::of(connection, template.clone()).ok()?.without_unused_groups();
-    match walk.list(&KeyQuery { pattern: "*".into(), only: None }, bytes_max).await {
-        Ok(keys) => (keys.len() <= connection.size_limits().keys).then_some(Ok(keys)),
-        Err(error) if error.error_text() == reply_too_large(bytes_max).error_text() => None,
-        Err(error) => Some(Err(error)),
-    }
+    let node = &connection.router.node;
+    let is_one_scope = connection.may_span(template.namespace)
+        || node.namespaces(|all| all.get(template.namespace).is_some_and(has_one_slot));
+    is_one_scope && consistent::allows_listings(template.namespace, node)
 }

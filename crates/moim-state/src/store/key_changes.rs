@@ -1,11 +1,12 @@
-//! Records which keys appear, vanish or change their type while a listing runs. Nothing is recorded at other times.
+//! Records which keys appear, vanish, expire or change their type while a listing runs. Nothing is recorded at other times.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use moim_core::NamespaceId;
 use moim_core::object::{Collection, Header};
 use moim_protocol::keyspace;
+use moim_protocol::summary::Summary;
 
 /// The most memory for the changes of one namespace, in bytes. The running listings lose them beyond that.
 pub const CHANGES_BYTES_MAX: usize = 32 << 20;
@@ -15,6 +16,9 @@ const ENTRY_BYTES: usize = 64;
 
 /// [`KeyChanges::wall_ms`] is at most this many milliseconds old.
 const CLOCK_AGE_MS: u64 = 1_000;
+
+/// A deadline is recorded if it is at most this many milliseconds away. That is twice a listing's longest wait for its turn.
+const DEADLINE_MS_MAX: u64 = 60_000;
 
 /// The changes of the namespaces that are being listed.
 #[derive(Debug, Default)]
@@ -35,6 +39,8 @@ pub struct ChangeLog {
     first: u64,
     /// Each key with the position of its last change.
     keys: BTreeMap<Bytes, u64>,
+    /// The near deadlines of the listed and the written keys. An expiry is no write, so it would otherwise be missed.
+    deadlines: BTreeSet<(u64, Bytes)>,
     bytes: usize,
 }
 
@@ -59,23 +65,69 @@ impl KeyChanges {
                 header.collection(wall_ms).filter(|it| !it.is_counter()).and_then(Collection::kind),
             )
         };
-        if live_kind(old).is_some_and(|kind| Some(kind) == live_kind(new))
-            || keyspace::is_unlisted(persisted)
-            || !log.prefixes.iter().any(|it| key.starts_with(it))
-        {
+        if keyspace::is_unlisted(persisted) || !log.covers(key) {
             return;
         }
-        if log.keys.insert(Bytes::copy_from_slice(key), log.next).is_none() {
-            log.bytes += ENTRY_BYTES + key.len();
+        if let Some(new) = new {
+            log.note_deadline(key, Summary::of(new, 0).end_ms(), self.wall_ms);
         }
-        log.next += 1;
-        if log.bytes > CHANGES_BYTES_MAX {
-            log.forget_before(log.next);
+        if live_kind(old).is_none_or(|kind| Some(kind) != live_kind(new)) {
+            log.add(Bytes::copy_from_slice(key));
+        }
+    }
+
+    /// Records the deadline of a live key that this node has listed.
+    pub fn note_listed(&mut self, namespace: NamespaceId, key: &[u8], summary: &Summary) {
+        if let Some(log) = self.by_namespace.get_mut(&namespace)
+            && log.covers(key)
+        {
+            log.note_deadline(key, summary.end_ms(), self.wall_ms);
         }
     }
 }
 
 impl ChangeLog {
+    fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|it| key.starts_with(it))
+    }
+
+    fn add(&mut self, key: Bytes) {
+        let bytes = ENTRY_BYTES + key.len();
+        let is_new = self.keys.insert(key, self.next).is_none();
+        self.next += 1;
+        if is_new {
+            self.grow(bytes);
+        }
+    }
+
+    fn note_deadline(&mut self, key: &[u8], end_ms: Option<u64>, wall_ms: u64) {
+        if let Some(end_ms) = end_ms
+            && end_ms <= wall_ms + DEADLINE_MS_MAX
+            && self.deadlines.insert((end_ms, Bytes::copy_from_slice(key)))
+        {
+            self.grow(ENTRY_BYTES + key.len());
+        }
+    }
+
+    /// Above the limit, the log forgets everything, and so fails the running listings.
+    fn grow(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        if self.bytes > CHANGES_BYTES_MAX {
+            let (prefixes, next) = (std::mem::take(&mut self.prefixes), self.next + 1);
+            *self = Self { prefixes, next, first: next, ..Self::default() };
+        }
+    }
+
+    /// Records a change for each key whose deadline has passed.
+    pub fn expire(&mut self, wall_ms: u64) {
+        while self.deadlines.first().is_some_and(|it| it.0 <= wall_ms)
+            && let Some((_, key)) = self.deadlines.pop_first()
+        {
+            self.bytes -= ENTRY_BYTES + key.len();
+            self.add(key);
+        }
+    }
+
     /// The keys with a prefix that have changed at this position or later. Returns `None` if some are forgotten.
     pub fn since(&self, position: u64, prefix: &Bytes) -> Option<Vec<Bytes>> {
         let keys = self.keys.range(prefix.clone()..).take_while(|it| it.0.starts_with(prefix));
@@ -89,5 +141,24 @@ impl ChangeLog {
             let forgotten = self.keys.extract_if(.., |_, at| *at < position);
             self.bytes -= forgotten.map(|(key, _)| ENTRY_BYTES + key.len()).sum::<usize>();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_counts_as_changed_once_its_deadline_has_passed() {
+        let (mut log, all) = (ChangeLog::default(), Bytes::new());
+        log.note_deadline(b"soon", Some(1_500), 1_000);
+        log.note_deadline(b"late", Some(1_001 + DEADLINE_MS_MAX), 1_000);
+        log.note_deadline(b"never", None, 1_000);
+        log.expire(1_499);
+        assert_eq!(log.since(0, &all), Some(Vec::new()));
+        log.expire(u64::MAX);
+        assert_eq!(log.since(0, &all), Some(vec!["soon".into()]));
+        log.forget_before(log.next);
+        assert_eq!(log.bytes, 0);
     }
 }
