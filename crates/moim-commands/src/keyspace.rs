@@ -64,8 +64,13 @@ pub struct KeyQuery {
 }
 
 impl KeyQuery {
-    /// The query of `FLUSHDB`. It matches all keys, but differs from that of `KEYS *`, which covers only one node on the cluster port.
-    pub const FLUSH: Self = Self { pattern: Bytes::from_static(b"**"), only: None };
+    /// The query of `FLUSHDB`. It differs from that of `KEYS *`, which covers only one node on the cluster port.
+    pub const FLUSH: Self = Self { pattern: Bytes::from_static(b"****************"), only: None };
+
+    /// The pattern that selects its keys. As in Redis, only a single star matches the empty name.
+    pub fn glob(&self) -> &[u8] {
+        if *self == Self::FLUSH { b"*" } else { &self.pattern }
+    }
 }
 
 impl Listings {
@@ -152,7 +157,7 @@ fn within_prefix(
 
 /// Corrects a listing by the keys that the program has seen or written.
 fn corrected(keys: &mut Keys, query: &KeyQuery, listed: &[Bytes]) -> Result<Vec<Bytes>, Reply> {
-    let (mut glob, only) = (Glob::new(&query.pattern), query.only);
+    let (mut glob, only) = (Glob::new(query.glob()), query.only);
     let prefix = literal_prefix(&query.pattern);
     let steps_of =
         |key: &Bytes| if key.starts_with(prefix) { 100 + glob.steps(key.len()) } else { 10 };

@@ -152,7 +152,7 @@ impl Walk {
         bytes_max: usize,
     ) -> Result<(u64, Vec<Bytes>), Reply> {
         let mut listed = Vec::new();
-        let mut sieve = Sieve::of(&query.pattern, self.node())?;
+        let mut sieve = Sieve::of(query.glob(), self.node())?;
         let mut pager = self.pager(cursor);
         pager.prefix = sieve.prefix.clone();
         let (mut missing, mut skipped, mut bytes) = (count, 0, 0);

@@ -291,7 +291,7 @@ impl Moment {
         self.changed.extend(keys.cloned());
         let mut matches = Vec::new();
         for (query, _) in &*lists {
-            let mut sieve = Sieve::of(&query.pattern, asker.walk.node())?;
+            let mut sieve = Sieve::of(query.glob(), asker.walk.node())?;
             matches.push(sieve.pick(self.changed.iter().cloned().collect()).await);
         }
         // In a hold, only repair can cause further changes.
