@@ -57,17 +57,21 @@ impl Found {
         }
     }
 
-    /// Like [`Self::held`], but omits a large collection that this node would have to index first.
-    pub fn held_if_cheap(&self) -> Held {
+    /// Like [`Self::held`], but omits a large collection that this node would have to index first. It may read pages, so it
+    /// must run in an attempt.
+    fn held_if_cheap(&self) -> Held {
         match &self.collection {
-            Some(collection) if collection.is_large() && !collection.is_indexed() => {
-                omitted(collection)
-            }
+            Some(it) if it.is_large() && !it.is_indexed() && !it.is_paged() => omitted(it),
             _ => self.held(),
         }
     }
 
-    /// Like [`Self::held_if_cheap`]. If the command only looks up this `name`, the other elements may be left out.
+    /// Like [`Self::held`], but omits the value.
+    pub fn omitted(&self) -> Held {
+        self.collection.as_ref().map_or_else(|| self.held().omitted(), omitted)
+    }
+
+    /// Like `held_if_cheap`. If the command only looks up this `name`, the other elements may be left out.
     pub fn held_for(&self, name: Option<&[u8]>) -> Held {
         let excerpt = name.and_then(|name| self.collection.as_ref()?.excerpt(name));
         excerpt.map_or_else(|| self.held_if_cheap(), Held::Collection)

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use moim_commands::program::{ProgramResult, StepLimit};
-use moim_commands::{EncodedReply, Protocol, Refusal};
+use moim_commands::{EncodedReply, Protocol, Refusal, Value};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
 use moim_core::merkle::Slice;
@@ -23,7 +23,7 @@ pub enum Outcome {
     Found(Found),
     /// The value of each key of an [`Action::GetEach`](crate::request::Action::GetEach). The list is empty if the client must
     /// read the keys separately.
-    Strings(Vec<Option<Bytes>>),
+    Strings(Vec<Option<Value>>),
     /// W replicas have stored a put or delete.
     Written {
         /// The context to pass with the next write, so that it replaces exactly this version.

@@ -1,7 +1,7 @@
 //! Turns an outcome of the node into a reply. A [`Shape`] says what the command asked for.
 
 use moim_commands::program::{ProgramResult, Unfinished, is_cross_slot, reply_too_large};
-use moim_commands::{Keys, OwnedArguments, Refusal, Reply, wrong_type};
+use moim_commands::{Keys, OwnedArguments, Refusal, Reply, Value, wrong_type};
 use moim_core::NamespaceId;
 use moim_core::object::Version;
 use moim_core::object::paged::Allowance;
@@ -37,6 +37,16 @@ pub trait CustomShape: std::fmt::Debug {
     /// The reply to the request's outcome.
     fn reply(&self, outcome: Outcome, namespace: NamespaceId, node: &LocalNode) -> Reply;
 
+    /// Whether the shape implements [`Self::reply_to_string`]. Its plain reads can then share a request.
+    fn needs_only_string(&self) -> bool {
+        false
+    }
+
+    /// The reply to a plain read that has found this string, or none.
+    fn reply_to_string(&self, _value: Option<Value>) -> Reply {
+        mismatch()
+    }
+
     /// The command that does the same as a plain read or write. With it, the request can travel in a batch.
     fn command(&self, _key: &[u8], _value: &[u8]) -> Option<OwnedArguments> {
         None
@@ -44,6 +54,13 @@ pub trait CustomShape: std::fmt::Debug {
 }
 
 impl Shape {
+    /// Whether the reply to a plain read depends only on the key's string.
+    #[inline]
+    pub(crate) fn needs_only_string(&self) -> bool {
+        matches!(self, Self::Value | Self::StringOrNull)
+            || matches!(self, Self::Custom(shape) if shape.needs_only_string())
+    }
+
     /// Whether the reply is that of `MGET`.
     pub(crate) fn has_values(&self) -> bool {
         matches!(self, Self::Values) || matches!(self, Self::Plan(plan) if plan.is_command("mget"))
@@ -102,8 +119,8 @@ impl Shape {
 /// A read that loads more bytes of pages runs in a step, which shares its limit with other steps.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 
-/// Runs a command that reads one key on the result of a quorum read. Returns `None` if the command needs the elements of a large
-/// collection. The slot's owner must then run it.
+/// Runs a command that reads one key on the result of a quorum read. Returns `None` if the command needs elements that this node
+/// cannot read at once. The group's leader must then run it.
 pub(crate) fn read(
     command: &OwnedArguments,
     found: &Found,
@@ -120,16 +137,18 @@ pub(crate) fn read(
     let (mut keys, name) = (Keys::default(), row.looked_up(arguments));
     // A step may have extended a field since the read began.
     let mut wall_ms = if found.begun_ms > 0 { found.begun_ms } else { router.node.now().wall_ms };
-    for at in row.key_places(arguments) {
-        let held = found.held_for(name);
-        // The key was live when the read began, and a step may have extended it since.
-        wall_ms = wall_ms.min(held.expires_ms().wrapping_sub(1));
-        keys.load(arguments.bytes(at), held);
-    }
-    keys.begin(wall_ms);
-    keys.seed(router.draw());
-    let reply =
-        Allowance::deferring(PAGE_BYTES_MAX).attempt(|| row.call(&mut keys, arguments)).ok()?;
+    let run = || {
+        for at in row.key_places(arguments) {
+            let held = found.held_for(name);
+            // The key was live when the read began, and a step may have extended it since.
+            wall_ms = wall_ms.min(held.expires_ms().wrapping_sub(1));
+            keys.load(arguments.bytes(at), held);
+        }
+        keys.begin(wall_ms);
+        keys.seed(router.draw());
+        row.call(&mut keys, arguments)
+    };
+    let reply = Allowance::deferring(PAGE_BYTES_MAX).attempt(run).ok()?;
     Some(match keys.end() {
         Err(Unfinished::Refused(Refusal::Omitted)) => return None,
         Ok(()) => Ok(limited(reply)),

@@ -82,6 +82,41 @@ fn three_nodes_reply_like_memcached_and_keep_items_when_one_is_killed() -> Resul
 }
 
 #[test]
+fn a_get_of_many_keys_is_one_request_with_the_items_of_single_gets() -> Result<()> {
+    let cluster = start(3, |_| {})?;
+    cluster.await_all_up(&ALL)?;
+    let mut client = connect(&cluster, 1)?;
+    let keys: Vec<_> = (0..100).map(|number| format!("key{number}")).collect();
+    // The first key is missing, and the second is a counter.
+    cluster.redis(1)?.expect(&["INCR", &keys[1]])?;
+    for (flags, key) in keys.iter().enumerate().skip(2) {
+        client.expect(&[&format!("set {key} {flags} 0 1"), "v"], &["STORED"])?;
+    }
+    let mut expected = Vec::new();
+    for key in &keys {
+        expected.extend(client.pipeline(&[format!("gets {key}")])?);
+        expected.pop();
+    }
+    expected.push("END".to_owned());
+    let gets = [format!("gets {}", keys.join(" "))];
+    let together: Vec<_> = keys.iter().map(|key| format!("gets {key}")).collect();
+    let mut separate = client.pipeline(&together)?;
+    separate.retain(|line| line != "END");
+    ensure!(separate == expected[..expected.len() - 1], "a pipeline has returned {separate:?}");
+    let sent = || -> Result<f64> {
+        ALL.into_iter().map(|it| cluster.metric(it, "moim_peer_sent_bytes_total")).sum()
+    };
+    eventually("all keys are read in one request", || {
+        let before = sent()?;
+        assert_eq!(connect(&cluster, 1)?.pipeline(&gets)?, expected);
+        // Separate reads take about 70 bytes for each key.
+        let bytes = sent()? - before;
+        ensure!(bytes < 4_000.0, "the servers have exchanged {bytes} bytes");
+        Ok(())
+    })
+}
+
+#[test]
 #[ignore = "long"]
 fn concurrent_cas_and_incr_on_all_nodes_lose_no_update() -> Result<()> {
     const ROUNDS: usize = 100;

@@ -83,7 +83,9 @@ impl World {
                 self.contexts.insert(format!("{key}'"), context);
                 "written".to_owned()
             }
-            Outcome::Strings(values) => strings(&values),
+            Outcome::Strings(values) => {
+                strings(&values.into_iter().map(|it| Some(it?.bytes)).collect::<Vec<_>>())
+            }
             Outcome::Idle { seconds } => format!("unread for {seconds} s"),
             Outcome::Changes(changes) => format!("{changes:?}"),
             Outcome::Ran(ProgramResult::WatchedKeyChanged) => "changed meanwhile".to_owned(),

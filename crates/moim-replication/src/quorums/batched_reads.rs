@@ -105,8 +105,9 @@ impl Job {
             && (self.origin.is_asked() || !state.has_leases(admitted.target.namespace))
     }
 
+    /// Whether this is a client's [`Action::Get`](moim_protocol::api::Action::Get).
     #[inline]
-    fn may_share(&self) -> bool {
+    pub(super) fn is_get(&self) -> bool {
         self.origin.is_asked() && self.admitted.is_use && !self.admitted.wants_elements
     }
 }
@@ -154,13 +155,13 @@ impl Quorums {
             {
                 let at = self.batch_for(peer, first, room, state);
                 let op = state.next_op();
-                if job.may_share() {
+                if job.is_get() {
                     self.sharing.note(&job.admitted.target, op);
                 }
                 self.hedging.earn();
                 self.batched.sent += 1;
                 self.batched.batches[at].reads.push(BatchedRead { op, job, own });
-            } else if job.may_share() {
+            } else if job.is_get() {
                 self.read_or_share(job, state);
             } else {
                 self.begin_read_at(job, None, state);
@@ -174,8 +175,7 @@ impl Quorums {
 
     /// A read needs an operation if other reads of its key can share that, or if it is sampled for staleness.
     fn may_batch(&mut self, job: &Job, state: &NodeState) -> bool {
-        let latest =
-            job.may_share().then(|| self.sharing.latest_op(&job.admitted.target)).flatten();
+        let latest = job.is_get().then(|| self.sharing.latest_op(&job.admitted.target)).flatten();
         let is_hot =
             latest.is_some_and(|op| self.batched.may_have(op) || self.operations.get(op).is_some());
         job.admitted.record == state.placement.version()

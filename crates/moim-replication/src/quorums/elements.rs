@@ -2,6 +2,7 @@
 //!
 //! Replicas answer with stubs. A read needs elements only if it must merge concurrent copies, or if a step
 //! or an [`Action::Fetch`](moim_protocol::api::Action::Fetch) asks for them. `replica/collections` gets them.
+//! A client's read also gets them if this node has the same state in its own pages.
 //!
 //! A write-back also sends only the stub. If a write replaces that state before the stale owners have fetched its
 //! elements, the read starts again.
@@ -40,6 +41,9 @@ impl ReadOp {
         let mut has_stub = false;
         for holder in &mut self.holders {
             if let HolderReply::Object(Some(held)) = &mut holder.reply {
+                if self.job.is_get() {
+                    state.store.open_for_read(&self.job.admitted.target.data_key, &mut held.stored);
+                }
                 if let Some(filled) = state.store.large.filled(&held.stored.header) {
                     held.stored.header = filled;
                 }

@@ -3,6 +3,7 @@
 //! | operation | path |
 //! |---|---|
 //! | a read that changes no expiry | one quorum read from this node |
+//! | `get` or `gets` of many keys | one request for all keys, or else a quorum read for each |
 //! | `set` without a CAS token | one quorum write from this node |
 //! | any other | a program in the queue of the key's slot |
 //!
@@ -14,7 +15,7 @@ use moim_commands::acl::Rights;
 use moim_commands::behaviour::Together;
 use moim_commands::memcached::{Kind, Operation};
 use moim_commands::program::Access;
-use moim_commands::{Arguments, Expiry};
+use moim_commands::{Arguments, Expiry, OwnedArguments};
 use moim_core::object::ItemMeta;
 use moim_protocol::api::Action;
 use moim_protocol::namespace::{Conflict, Namespaces};
@@ -23,7 +24,7 @@ use moim_router::answer::Shape;
 use moim_router::{Job, Role, code_of, failure, many, route};
 use moim_runtime::buffer_pool;
 
-use super::reply::{ItemShape, Style, TOO_LARGE};
+use super::reply::{ItemShape, Style, TOO_LARGE, all_listed};
 use super::request::{Data, ItemRequest, Request, StatsGroup, Verb};
 use super::{MEMCACHED_VERSION, login, stats, text};
 use crate::command::{self, Decided, Route};
@@ -156,13 +157,31 @@ pub(super) fn item(
 fn retrieve(connection: &Rc<Connection>, operation: Operation, keys: Arguments<'_>) -> Decided {
     select_namespace(connection)?;
     keys.skip(0).try_for_each(|key| check_access(connection, operation.redis_name(), key))?;
+    let routed = connection.routed();
+    let read = (operation.access() == Access::Read).then(|| routed.read_strings(keys)).flatten();
+    let Some(read) = read else { return Ok(key_by_key(connection, operation, keys)) };
+    let (connection, keys) = (Rc::clone(connection), OwnedArguments::copy(keys));
+    Ok(Route::Task(Box::pin(async move {
+        match read.await {
+            Some(values) => {
+                all_listed(&connection.server, keys.borrow(), &values, operation.wants_cas)
+            }
+            None => {
+                moim_router::finish(&routed, key_by_key(&connection, operation, keys.borrow()))
+                    .await
+            }
+        }
+    })))
+}
+
+fn key_by_key(connection: &Rc<Connection>, operation: Operation, keys: Arguments<'_>) -> Route {
     let job_at = move |connection: &Rc<Connection>, keys: Arguments<'_>, at: usize| {
         let key = keys.get(at);
         let (is_last, has_others) = (at + 1 == keys.len(), keys.len() > 1);
         let style = Style::Listed { key: buffer_pool::key(key), is_last, has_others };
         job(connection, key, b"", operation, style)
     };
-    Ok(match keys.len() {
+    match keys.len() {
         0 => Route::Done(Reply::Simple("END".into())),
         1 => Route::One(job_at(connection, keys, 0)),
         count => {
@@ -170,7 +189,7 @@ fn retrieve(connection: &Rc<Connection>, operation: Operation, keys: Arguments<'
             let make = move |keys: Arguments<'_>, at| job_at(&shared, keys, at);
             many::job_for_each(&connection.routed(), keys, 0..count, make, Together::List)
         }
-    })
+    }
 }
 
 fn job(

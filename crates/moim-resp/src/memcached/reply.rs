@@ -10,7 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use moim_commands::memcached::{Answer, Item, Kind, Operation};
 use moim_commands::program::ProgramResult;
-use moim_commands::{OwnedArguments, Value};
+use moim_commands::{Arguments, OwnedArguments, Value};
 use moim_core::NamespaceId;
 use moim_protocol::Outcome;
 use moim_protocol::api::{Failure, Intent};
@@ -108,14 +108,27 @@ impl CustomShape for ItemShape {
         Some(self.operation.command(key, value))
     }
 
-    /// The reply to an outcome. Counts the hits and misses of reads.
     fn reply(&self, outcome: Outcome, namespace: NamespaceId, _node: &LocalNode) -> Reply {
+        match self.answer(outcome, namespace, &self.server) {
+            Ok(Answer::NotANumber) => Reply::error(NOT_A_NUMBER),
+            Ok(answer) => self.styled(answer),
+            Err(error) => error,
+        }
+    }
+
+    fn needs_only_string(&self) -> bool {
+        true
+    }
+
+    fn reply_to_string(&self, value: Option<Value>) -> Reply {
+        self.styled(self.answer_to_read(value))
+    }
+}
+
+impl ItemShape {
+    /// The reply to an answer. Counts the hits and misses of reads.
+    fn styled(&self, answer: Answer) -> Reply {
         let server = &self.server;
-        let answer = match self.answer(outcome, namespace, server) {
-            Ok(Answer::NotANumber) => return Reply::error(NOT_A_NUMBER),
-            Ok(answer) => answer,
-            Err(error) => return error,
-        };
         if self.operation.kind == Kind::Get && self.style.counts_reads() {
             server.count(|stats| stats.memcached.count_read(matches!(answer, Answer::Done(_))));
         }
@@ -128,9 +141,11 @@ impl CustomShape for ItemShape {
             Style::TooLarge => Reply::error(TOO_LARGE),
         }
     }
-}
 
-impl ItemShape {
+    fn answer_to_read(&self, value: Option<Value>) -> Answer {
+        value.map_or(Answer::NotFound, |it| self.operation.answer_with(&it, Some(it.expires_ms)))
+    }
+
     fn answer(
         &self,
         outcome: Outcome,
@@ -141,9 +156,7 @@ impl ItemShape {
         match outcome {
             Outcome::Found(found) if found.collection.is_some() => Ok(Answer::NotFound),
             Outcome::Found(found) => {
-                let value = single(found).map_err(failed)?.as_ref().and_then(Value::of);
-                let answer = |it: Value| self.operation.answer_with(&it, Some(it.expires_ms));
-                Ok(value.map_or(Answer::NotFound, answer))
+                Ok(self.answer_to_read(single(found).map_err(failed)?.as_ref().and_then(Value::of)))
             }
             Outcome::Written { .. } => Ok(Answer::Done(Item {
                 cas: self.cas_of_put,
@@ -189,13 +202,12 @@ impl ItemShape {
         let end = if is_last { Reply::Simple("END".into()) } else { Reply::Silence };
         let Answer::Done(item) = answer else { return end };
         let mut line = Vec::with_capacity(key.len() + 48);
-        line.extend_from_slice(b"VALUE ");
-        line.extend_from_slice(key);
-        put_field(&mut line, "", item.flags);
-        put_field(&mut line, "", item.length);
-        if self.operation.wants_cas {
-            put_field(&mut line, "", item.cas);
-        }
+        put_value_line(
+            &mut line,
+            key,
+            (item.flags, item.length),
+            self.operation.wants_cas.then_some(item.cas),
+        );
         Reply::Array(vec![Reply::Simple(line.into()), Reply::Bulk(item.value), end])
     }
 
@@ -258,6 +270,38 @@ impl ItemShape {
             Some(item) if wants_value => Reply::Array(vec![line, Reply::Bulk(item.value)]),
             _ => line,
         }
+    }
+}
+
+/// The whole reply to `get` or `gets`, if these are the strings of its keys. Counts the hits and misses.
+pub(super) fn all_listed(
+    server: &RedisServer,
+    keys: Arguments<'_>,
+    values: &[Option<Value>],
+    wants_cas: bool,
+) -> Reply {
+    server.count(|stats| values.iter().for_each(|it| stats.memcached.count_read(it.is_some())));
+    let hits = || keys.skip(0).zip(values).filter_map(|(key, value)| Some((key, value.as_ref()?)));
+    let mut text =
+        Vec::with_capacity(hits().map(|(key, it)| key.len() + it.bytes.len() + 48).sum());
+    for (key, value) in hits() {
+        let sizes = (value.item.flags(), value.bytes.len() as u64);
+        put_value_line(&mut text, key, sizes, wants_cas.then(|| value.cas_token()));
+        for part in [b"\r\n", &value.bytes[..], b"\r\n"] {
+            text.extend_from_slice(part);
+        }
+    }
+    text.extend_from_slice(b"END");
+    Reply::Bulk(text.into())
+}
+
+fn put_value_line(line: &mut Vec<u8>, key: &[u8], (flags, length): (u32, u64), cas: Option<u64>) {
+    line.extend_from_slice(b"VALUE ");
+    line.extend_from_slice(key);
+    put_field(line, "", flags);
+    put_field(line, "", length);
+    if let Some(cas) = cas {
+        put_field(line, "", cas);
     }
 }
 

@@ -150,7 +150,7 @@ async fn run_once(
             };
             let held = if found.is_too_large_to_copy() {
                 has_too_large = true;
-                found.held_if_cheap().omitted()
+                found.omitted()
             } else if found.collection.as_ref().is_some_and(|it| it.is_large() && it.is_indexed()) {
                 // The cache counts its memory already.
                 found.held()

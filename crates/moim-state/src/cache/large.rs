@@ -292,9 +292,7 @@ impl LargeCollections {
     pub fn indexed(&mut self, key: &Bytes, whole: &Collection) -> Result<Collection, Miss> {
         // A paged state keeps its contents by itself. It must not replace a form with fewer pages in memory.
         if whole.is_paged() || self.find(whole.digest()).is_some_and(|it| it.is_paged()) {
-            if self.entries.contains_key(key) {
-                self.change(key, |_| {});
-            }
+            self.note_use(key);
             // A step that went on from the last step's result would keep an old version in memory,
             // and its write could not follow the stored pages.
             let is_newer = |it: &&Collection| {
@@ -316,6 +314,17 @@ impl LargeCollections {
                 Some(indexed.clone());
         });
         Ok(indexed)
+    }
+
+    /// Makes a key the last one to be evicted.
+    pub(crate) fn note_use(&mut self, key: &Bytes) {
+        if let Some(entry) = self.entries.get_mut(key).filter(|it| it.used < self.uses)
+            && let Some(own_key) = self.by_use.remove(&entry.used)
+        {
+            self.uses += 1;
+            entry.used = self.uses;
+            self.by_use.insert(self.uses, own_key);
+        }
     }
 
     /// Keeps the state of this node's copy.

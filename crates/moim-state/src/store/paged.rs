@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use moim_core::maps::SlabMap;
-use moim_core::object::paged::{Miss, PagedVersion, Rebuild, attempt};
+use moim_core::object::paged::{Allowance, Miss, PagedVersion, Rebuild, attempt};
 use moim_core::object::{Collection, Header, JoinError, JoinResult, Object};
 use moim_protocol::stored::StoredObject;
 use moim_storage::Batch;
@@ -81,6 +81,25 @@ impl Store {
         let whole = self.write_pages(|pages, writes| pages.open(key, stub, writes))?;
         self.large.keep_stored(key, &whole);
         Ok(whole)
+    }
+
+    /// Returns the collection of a stub, if it is this node's copy, is paged, and opens without waiting for the disk.
+    pub fn open_at_once(&mut self, key: &Bytes, stub: &Collection) -> Option<Collection> {
+        let Some(Header::Collection(own)) = self.peek_header(key) else { return None };
+        if own.digest() != stub.digest() || !own.location()?.is_paged {
+            return None;
+        }
+        self.large.note_use(key);
+        let mut allowance = Allowance::deferring(self.pages.shape.turn_bytes.max(1));
+        allowance.attempt(|| self.open(key, &own)).ok()?.ok()
+    }
+
+    /// Gives the result of a client's read its elements, if [`Self::open_at_once`] succeeds. The client's node then needs no step.
+    #[inline]
+    pub fn open_for_read(&mut self, key: &Bytes, stored: &mut StoredObject) {
+        if let Some(whole) = stored.header.stub().and_then(|stub| self.open_at_once(key, stub)) {
+            stored.header = Header::Collection(whole);
+        }
     }
 
     /// Returns the version from which to build `wanted`: that of this node's stub, or an empty one if they share nothing.

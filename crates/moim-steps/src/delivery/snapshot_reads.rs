@@ -14,7 +14,7 @@
 use bytes::{Bytes, BytesMut};
 use moim_commands::events::Class;
 use moim_commands::program::ProgramResult;
-use moim_commands::{Arguments, Reply};
+use moim_commands::{Arguments, Reply, Value};
 use moim_core::NodeId;
 use moim_core::hidden::is_hidden;
 use moim_core::object::Header;
@@ -54,7 +54,7 @@ pub(super) struct SnapshotOp {
     digest: SnapshotDigest,
     ended_holds: u64,
     /// The values of an [`Action::GetEach`], and its read that is sampled for staleness.
-    values: Vec<Option<Bytes>>,
+    values: Vec<Option<Value>>,
     sample: Option<(Target, Option<Header>)>,
 }
 
@@ -79,6 +79,19 @@ impl Content {
             Some(Header::Siblings(_)) => Self::OtherType,
             Some(Header::Lww(_) | Header::Collection(_)) | None => Self::Missing,
         }
+    }
+}
+
+/// Adds the flags, the nonce and the deadline of a copy to its string.
+#[inline]
+fn item_of(copy: Option<&Header>, bytes: Bytes) -> Option<Value> {
+    match copy? {
+        Header::Lww(it) => {
+            let (expires_ms, item, implied_nonce) = (it.expires_ms, it.item, it.implied_nonce());
+            Some(Value { bytes, expires_ms, item, implied_nonce })
+        }
+        Header::Collection(counter) => Value::of(&counter.as_string()?),
+        Header::Siblings(_) => None,
     }
 }
 
@@ -167,7 +180,7 @@ impl SnapshotOp {
             if values > 0 {
                 match Content::of(entry, copy, self.job.admitted.admitted_wall_ms, &mut room) {
                     Content::Missing => self.values.push(None),
-                    Content::String(value) => self.values.push(Some(value)),
+                    Content::String(value) => self.values.push(Some(item_of(copy, value)?)),
                     Content::OtherType => return None,
                 }
             }
