@@ -8,6 +8,7 @@ use moim_core::clock::Hlc;
 use moim_core::merkle::Slice;
 use moim_core::object::{Collection, Context, Version};
 use moim_core::ring::Partition;
+use smallvec::SmallVec;
 
 use crate::consistent::Changes;
 use crate::failure::{Failure, ReplicaError};
@@ -106,7 +107,7 @@ pub struct PartitionValues {
     pub agreed: bool,
     /// The number of values in each expiry slice. Expired values count until their whole slice has
     /// passed. In a `siblings` namespace, each version counts as a value.
-    pub slices: Vec<(Slice, u64)>,
+    pub slices: SmallVec<(Slice, u64), 1>,
 }
 
 /// The copies of a key on all its owners.

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use crate::LocalNode;
 use crate::blocking::Waits;
 use crate::generations::Table;
+use crate::keyspace::counts::SharedCounts;
 use crate::keyspace::pager::PageBudget;
 use crate::script::Scripts;
 use crate::sync::FairLock;
@@ -65,6 +66,7 @@ pub struct Router {
     /// The time that such programs have run since the last pause, in nanoseconds.
     pub(crate) local_work_ns: Cell<u64>,
     pub(crate) page_budget: PageBudget,
+    pub(crate) counts: SharedCounts,
     random: Cell<u64>,
 }
 
@@ -83,6 +85,7 @@ impl Router {
             local_work: FairLock::default(),
             local_work_ns: Cell::default(),
             page_budget: PageBudget::default(),
+            counts: SharedCounts::default(),
             random: Cell::new(seed),
         })
     }

@@ -1,9 +1,9 @@
-//! A channel and a lock for futures on one thread. They work with any executor.
+//! A channel, a lock and shared reads for futures on one thread. They work with any executor.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
 
 /// Returns a function that takes one value, and a future that waits for that value.
@@ -78,6 +78,55 @@ impl Drop for Ticket<'_> {
     }
 }
 
+/// Lets concurrent tasks with the same question share one read. A task only gets the result of a read that began after it
+/// had arrived, so the result includes every write that was acknowledged before.
+#[derive(Debug)]
+pub(crate) struct SharedReads<Q, R>(RefCell<Vec<(Q, Weak<Line<R>>)>>);
+
+/// The tasks that have one question.
+#[derive(Debug)]
+struct Line<R> {
+    turn: FairLock,
+    /// The number of reads that have begun.
+    begun: Cell<u64>,
+    /// The last read that has ended, with its number.
+    last: RefCell<Option<(u64, Rc<R>)>>,
+}
+
+impl<Q, R> Default for SharedReads<Q, R> {
+    fn default() -> Self {
+        Self(RefCell::default())
+    }
+}
+
+impl<Q: PartialEq, R> SharedReads<Q, R> {
+    /// Returns the result of `read`, or of another task's read. A task waits for at most one earlier read.
+    pub(crate) async fn get(&self, question: Q, read: impl AsyncFnOnce() -> R) -> Rc<R> {
+        let line = self.line_of(question);
+        let earlier = line.begun.get();
+        let _turn = line.turn.lock().await;
+        if let Some((_, result)) = line.last.borrow().as_ref().filter(|it| it.0 > earlier) {
+            return Rc::clone(result);
+        }
+        line.begun.update(|it| it + 1);
+        let result = Rc::new(read().await);
+        line.last.replace(Some((line.begun.get(), Rc::clone(&result))));
+        result
+    }
+
+    fn line_of(&self, question: Q) -> Rc<Line<R>> {
+        let mut lines = self.0.borrow_mut();
+        lines.retain(|(_, line)| line.strong_count() > 0);
+        let known = lines.iter().find(|it| it.0 == question).and_then(|it| it.1.upgrade());
+        known.unwrap_or_else(|| {
+            let (turn, begun, last) = Default::default();
+            let line = Rc::new(Line { turn, begun, last });
+            lines.push((question, Rc::downgrade(&line)));
+            line
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::task::Context;
@@ -95,6 +144,22 @@ mod tests {
         assert!(fourth.as_mut().poll(context).is_pending());
         assert!(third.as_mut().poll(context).is_ready());
         assert!(fourth.as_mut().poll(context).is_ready());
+    }
+
+    #[test]
+    fn tasks_share_only_a_read_that_began_after_they_arrived() {
+        let (reads, context) = (SharedReads::default(), &mut Context::from_waker(Waker::noop()));
+        let (begun, ended) = (Cell::new(0), Cell::new(0));
+        let read = async || {
+            let number = begun.replace(begun.get() + 1) + 1;
+            poll_fn(|_| if ended.get() >= number { Poll::Ready(number) } else { Poll::Pending })
+                .await
+        };
+        let mut tasks = ["a", "a", "a", "b"].map(|question| Box::pin(reads.get(question, read)));
+        assert!(tasks.iter_mut().all(|task| task.as_mut().poll(context).is_pending()));
+        ended.set(9);
+        let results = tasks.each_mut().map(|task| task.as_mut().poll(context).map(|it| *it));
+        assert_eq!(results, [1, 3, 3, 2].map(Poll::Ready));
     }
 
     #[test]

@@ -75,7 +75,7 @@ impl PartitionCount {
     }
 
     /// Returns all partitions in order.
-    pub fn all(self) -> impl ExactSizeIterator<Item = Partition> {
+    pub fn all(self) -> impl ExactSizeIterator<Item = Partition> + DoubleEndedIterator {
         (0..self.0).map(Partition)
     }
 

@@ -45,15 +45,6 @@ pub struct ValueSums {
     pub next: Option<Partition>,
 }
 
-impl ValueSums {
-    /// The sums of one partition.
-    pub fn of(&self, partition: Partition) -> &[(Partition, Slice, Cell)] {
-        let begin = self.sums.partition_point(|(other, ..)| *other < partition);
-        let held = &self.sums[begin..];
-        &held[..held.partition_point(|(other, ..)| *other == partition)]
-    }
-}
-
 /// A request about many keys or about a node's load, or the reply to one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OverviewMessage {

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use moim_core::maps::{VecMap, VecSet};
 use moim_core::merkle::{Cell, Slice};
 use moim_core::ring::Partition;
-use moim_core::sort::CompactSort as _;
 use moim_core::{MachineId, NodeId};
 use moim_protocol::api::{CountsPage, Intent, Outcome, PartitionValues, ReplicaError};
 use moim_protocol::message::{Message, OpId, OverviewMessage, ValueSums};
@@ -148,43 +147,63 @@ impl Quorums {
         let good = op.good();
         let next = good.values().filter_map(|sums| sums.next).min();
         let is_in_page = |partition: &Partition| next.is_none_or(|next| *partition < next);
-        let mut partitions = Vec::new();
         // If few members are missing, every partition has R answers, and the empty ones need no visit.
         let has_quorums =
             op.answers.len() - good.len() + usize::from(needed) <= usize::from(copies);
-        let mut visited: Vec<Partition> = if has_quorums {
-            let listed = good.values().flat_map(|page| &page.sums);
-            listed.filter_map(|sum| ring.partitions().partition(sum.0.get())).collect()
-        } else {
-            ring.partitions().all().collect()
-        };
-        visited.compact_sort();
-        visited.dedup();
-        for partition in visited.into_iter().filter(is_in_page) {
-            let owners = ring.holders_of(partition, &policy.n);
-            let held: Vec<_> =
-                owners.filter_map(|owner| Some(good.get(&owner)?.of(partition))).collect();
+        let mut unread: VecMap<NodeId, Sums<'_>> =
+            good.iter().map(|(&member, page)| (member, &page.sums[..])).collect();
+        let mut partitions = Vec::new();
+        let mut held: Vec<Sums<'_>> = Vec::new();
+        let mut first_unvisited = 0;
+        loop {
+            let listed = unread.values_mut().filter_map(|it| skip_to(it, first_unvisited)).min();
+            let number = if has_quorums { listed } else { Some(first_unvisited) };
+            let partition = number.and_then(|it| ring.partitions().partition(it));
+            let Some(partition) = partition.filter(is_in_page) else {
+                return Ok(CountsPage { partitions, next });
+            };
+            first_unvisited = partition.get() + 1;
+            held.clear();
+            // `for_each` is much faster than `next` on this nested iterator.
+            ring.holders_of(partition, &policy.n).for_each(|owner| {
+                held.extend(unread.get_mut(&owner).map(|sums| sums_of(sums, partition)));
+            });
             let got = u8::try_from(held.len()).expect("owners are at most COPIES_MAX");
             if got < needed {
                 return Err(got);
             }
             partitions.extend(join_partition(partition, &held));
         }
-        Ok(CountsPage { partitions, next })
     }
 }
 
+/// A part of a member's page, in the order of the partitions.
+type Sums<'a> = &'a [(Partition, Slice, Cell)];
+
+/// Drops the sums of the partitions below this number. Returns the number of the next partition.
+fn skip_to(sums: &mut Sums<'_>, number: u16) -> Option<u16> {
+    *sums = &sums[sums.iter().take_while(|it| it.0.get() < number).count()..];
+    Some(sums.first()?.0.get())
+}
+
+/// Drops the sums of earlier partitions, and returns those of this one.
+fn sums_of<'a>(sums: &mut Sums<'a>, partition: Partition) -> Sums<'a> {
+    skip_to(sums, partition.get());
+    &sums[..sums.iter().take_while(|it| it.0 == partition).count()]
+}
+
 /// Joins the owners' sums for one partition. Returns `None` if the partition is empty.
-fn join_partition(
-    partition: Partition,
-    held: &[&[(Partition, Slice, Cell)]],
-) -> Option<PartitionValues> {
-    let mut slices: BTreeMap<Slice, u64> = BTreeMap::new();
-    for (_, slice, sum) in held.iter().copied().flatten() {
-        let count = slices.entry(*slice).or_default();
-        *count = (*count).max(sum.count);
-    }
+fn join_partition(partition: Partition, held: &[Sums<'_>]) -> Option<PartitionValues> {
     let agreed = held.windows(2).all(|pair| pair[0] == pair[1]);
-    let slices: Vec<_> = slices.into_iter().collect();
-    (!slices.is_empty()).then_some(PartitionValues { partition, agreed, slices })
+    let slices = if agreed {
+        held.first()?.iter().map(|(_, slice, sum)| (*slice, sum.count)).collect()
+    } else {
+        let mut highest: BTreeMap<Slice, u64> = BTreeMap::new();
+        for (_, slice, sum) in held.iter().copied().flatten() {
+            let count = highest.entry(*slice).or_default();
+            *count = (*count).max(sum.count);
+        }
+        highest.into_iter().collect()
+    };
+    Some(PartitionValues { partition, agreed, slices }).filter(|it| !it.slices.is_empty())
 }

@@ -165,7 +165,8 @@ impl Replica {
     fn value_sums(namespace: NamespaceId, from: Partition, state: &NodeState) -> ValueSums {
         let trees = state.store.trees();
         let mut page = ValueSums::default();
-        let partitions = state.placement.ring().and_then(|ring| ring.partitions().all().last());
+        let partitions =
+            state.placement.ring().and_then(|ring| ring.partitions().all().next_back());
         let Some(last) = partitions else { return page };
         for place in trees.places(from..=last).filter(|place| place.namespace == namespace) {
             if page.sums.len() >= SUMS_PER_PAGE {

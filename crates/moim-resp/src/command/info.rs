@@ -233,9 +233,9 @@ async fn keyspace(walk: &Walk, databases: &[(String, NamespaceId)]) -> (String, 
     let partitions = counts.iter().flatten().map(Counts::len).sum();
     let now_ms = node.now().wall_ms;
     let mut lines = Lines(String::new());
-    for ((name, _), counts) in databases.iter().zip(counts) {
+    for ((name, _), counts) in databases.iter().zip(&*counts) {
         let Population { keys, expires, ttl_ms } =
-            counts.map_or_else(Population::default, |counts| Population::of(&counts, now_ms));
+            counts.as_ref().map_or_default(|counts| Population::of(counts, now_ms));
         if keys == 0 {
             continue;
         }

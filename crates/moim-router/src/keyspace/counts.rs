@@ -4,6 +4,7 @@
 //! Commands that only count keys use them directly where they are exact.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use moim_core::maps::VecMap;
 use moim_core::merkle::Slice;
@@ -16,6 +17,7 @@ use moim_protocol::namespace::{Conflict, Namespace};
 use moim_protocol::{Outcome, Request};
 
 use crate::keyspace::Walk;
+use crate::sync::SharedReads;
 use crate::{LocalFuture, LocalNode};
 
 /// The timeout for the counts, in milliseconds. Without them, a command is slower but still correct.
@@ -24,16 +26,29 @@ const WAIT_MS: u32 = 500;
 /// The key counts of one namespace, by partition. Empty partitions are omitted.
 pub type Counts = BTreeMap<Partition, PartitionValues>;
 
+/// The counts in progress, by their namespaces, partitions, level and timeout.
+pub(crate) type SharedCounts =
+    SharedReads<(Vec<NamespaceId>, Vec<Partition>, Option<Level>, u32), Vec<Option<Counts>>>;
+
 impl Walk {
     /// Returns the key counts of each namespace in the walk's partitions. An entry is `None` if too few owners answer, because
     /// they are unreachable or run an older version.
     pub fn counts<'a>(
         &'a self,
         namespaces: &'a [NamespaceId],
-    ) -> LocalFuture<'a, Vec<Option<Counts>>> {
-        Box::pin(
-            async move { counts_at(self.scope(), namespaces, |_| self.template.r, WAIT_MS).await },
-        )
+    ) -> LocalFuture<'a, Rc<Vec<Option<Counts>>>> {
+        Box::pin(self.shared_counts(namespaces, self.template.r, WAIT_MS))
+    }
+
+    async fn shared_counts(
+        &self,
+        namespaces: &[NamespaceId],
+        level: Option<Level>,
+        timeout_ms: u32,
+    ) -> Rc<Vec<Option<Counts>>> {
+        let question = (namespaces.to_vec(), self.partitions.clone(), level, timeout_ms);
+        let count = async || counts_at(self.scope(), namespaces, |_| level, timeout_ms).await;
+        self.router.counts.get(question, count).await
     }
 
     /// Like [`Self::counts`], but the counts include every acknowledged write.
@@ -67,43 +82,44 @@ impl Walk {
         if self.router.node.namespaces(|all| all.get(namespace).is_none_or(siblings)) {
             return 0;
         }
-        let Some(counts) = self.counts_for_size().await else { return 0 };
+        let counts = self.counts_for_size().await;
+        let [Some(counts)] = &counts[..] else { return 0 };
         let now_ms = self.router.node.now().wall_ms;
-        let (mut counted, expiring): (Counts, Counts) =
-            counts.into_iter().partition(|(_, values)| {
-                values.slices.iter().all(|(slice, _)| slice.begin_ms() > now_ms)
-            });
-        let mut listed: Counts = counted.extract_if(.., |_, values| !values.agreed).collect();
-        if self.keys_on_fullest_node(&expiring) > self.router.settings.dbsize_keys_max {
-            counted.extend(expiring);
-        } else {
-            listed.extend(expiring);
-        }
-        self.partitions.retain(|partition| listed.contains_key(partition));
-        Population::of(&counted, now_ms).keys
+        let is_expiring =
+            |it: &PartitionValues| it.slices.iter().any(|(slice, _)| slice.begin_ms() <= now_ms);
+        let expiring = counts.values().filter(|it| is_expiring(it));
+        let lists_expiring =
+            self.keys_on_fullest_node(expiring) <= self.router.settings.dbsize_keys_max;
+        let is_listed =
+            |it: &PartitionValues| if is_expiring(it) { lists_expiring } else { !it.agreed };
+        self.partitions =
+            counts.values().filter(|it| is_listed(it)).map(|it| it.partition).collect();
+        Population::among(counts.values().filter(|it| !is_listed(it)), now_ms).keys
     }
 
     /// Like [`Self::own_counts`], but waits for a busy disk, because listing all keys would take
     /// much longer. A consistent namespace needs all owners, so it must not wait for a silent one.
-    async fn counts_for_size(&self) -> Option<Counts> {
-        let namespace = self.template.namespace;
-        if self.router.node.is_consistent(namespace) {
-            return self.own_counts().await;
-        }
-        let timeout_ms = self.router.settings.long_timeout_ms;
-        counts_at(self.scope(), &[namespace], |_| self.template.r, timeout_ms).await.pop().flatten()
+    async fn counts_for_size(&self) -> Rc<Vec<Option<Counts>>> {
+        let (node, namespace) = (&self.router.node, self.template.namespace);
+        let timeout_ms = if node.is_consistent(namespace) {
+            WAIT_MS
+        } else {
+            self.router.settings.long_timeout_ms
+        };
+        let level = current_level(node, &self.template, namespace);
+        self.shared_counts(&[namespace], level, timeout_ms).await
     }
 
     /// Returns the most keys that one owner would read for a listing of these partitions.
-    fn keys_on_fullest_node(&self, counts: &Counts) -> u64 {
+    fn keys_on_fullest_node<'a>(&self, counts: impl Iterator<Item = &'a PartitionValues>) -> u64 {
         let node = &self.router.node;
         let copies = node.namespaces(|all| Some(all.get(self.template.namespace)?.n.clone()));
         node.record(|record| {
             let Some((record, copies)) = record.zip(copies) else { return 0 };
             let mut by_owner: VecMap<NodeId, u64> = VecMap::new();
-            for (&partition, values) in counts {
+            for values in counts {
                 let keys: u64 = values.slices.iter().map(|(_, count)| count).sum();
-                for owner in record.ring.holders_of(partition, &copies) {
+                for owner in record.ring.holders_of(values.partition, &copies) {
                     *by_owner.entry(owner).or_default() += keys;
                 }
             }
@@ -156,14 +172,12 @@ async fn counts_at(
                 counts[at] = None;
                 continue;
             };
-            let values = page.partitions.into_iter().map(|values| (values.partition, values));
-            counts[at].get_or_insert_default().extend(values);
+            let is_wanted = |it: &PartitionValues| partitions.binary_search(&it.partition).is_ok();
+            let values = page.partitions.into_iter().filter(is_wanted).map(|it| (it.partition, it));
+            counts[at].get_or_insert_default().append(&mut values.collect());
             later.extend(page.next.map(|next| (at, next)));
         }
         open = later;
-    }
-    for counts in counts.iter_mut().flatten() {
-        counts.retain(|partition, _| partitions.binary_search(partition).is_ok());
     }
     counts
 }
@@ -182,8 +196,12 @@ pub struct Population {
 impl Population {
     /// Estimates the keys from the counts of all partitions.
     pub fn of(counts: &Counts, now_ms: u64) -> Self {
+        Self::among(counts.values(), now_ms)
+    }
+
+    fn among<'a>(counts: impl Iterator<Item = &'a PartitionValues>, now_ms: u64) -> Self {
         let mut by_slice: BTreeMap<Slice, u64> = BTreeMap::new();
-        for (slice, count) in counts.values().flat_map(|values| &values.slices) {
+        for (slice, count) in counts.flat_map(|values| &values.slices) {
             *by_slice.entry(*slice).or_default() += count;
         }
         let (mut population, mut left_ms) = (Self::default(), 0_u128);
@@ -224,7 +242,7 @@ mod tests {
     fn a_partly_expired_slice_is_counted_in_proportion() {
         let partition = PartitionCount::new(256).unwrap().partition(3).unwrap();
         let hour = Slice::of_life(0, 3_600_000);
-        let slices = vec![(hour, 100), (Slice::NEVER, 7)];
+        let slices = [(hour, 100), (Slice::NEVER, 7)].into_iter().collect();
         let counts =
             Counts::from([(partition, PartitionValues { partition, agreed: true, slices })]);
         let before = Population::of(&counts, 0);
