@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use moim_core::hidden::is_hidden;
 use moim_core::maps::SlabMap;
+use moim_core::object::Header;
 use moim_core::ring::Slot;
 use moim_protocol::api::ReplicaError;
 use moim_protocol::message::fence::Check;
+use moim_protocol::mutations::Mutation;
 use moim_protocol::route::Voting;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::target::Target;
@@ -61,6 +63,15 @@ fn misses_lock(target: &Target, voting: Voting, read_locks: &[&[u8]], state: &No
     (state.store.locks.is_in_table(namespace, key, voting)
         && is_unread(&state.table_key(voting, Slot::of_key(key))))
         || state.parts_locking_for(namespace, key, voting).any(|((_, part), _)| is_unread(part))
+}
+
+/// Whether this replica can apply a write to its copy without a load. A vote that waited for a load could time out after
+/// its step has taken effect, and a popped job would reach no client.
+fn is_open(target: &Target, held: Option<&Header>, state: &mut NodeState) -> bool {
+    let (Some(stub), key) = (held.and_then(Header::large), &target.data_key) else { return true };
+    state.has_bug(Mutation::OwnersLoadLate)
+        || (!state.store.pages.locked.contains(key)
+            && state.store.open_at_once(key, stub).is_some())
 }
 
 impl Replica {
@@ -120,6 +131,7 @@ impl Replica {
             reveals = reveals.max(batch);
             if !state.confirms((target, held.as_ref()), read, ran_wall_ms)
                 || misses_lock(target, it.job.vote.group.voting(), &read_locks, state)
+                || (it.has_entry && !is_open(target, held.as_ref(), state))
             {
                 differing.push(at);
             }

@@ -54,6 +54,8 @@ struct State {
     random: Random,
     /// Reads of a thousand that fail.
     errors: u32,
+    /// Whether every read is deferred, if the node allows it.
+    is_stalled: bool,
 }
 
 impl DiskPages {
@@ -63,11 +65,22 @@ impl DiskPages {
         let (sender, queue) = channel();
         let jobs = Jobs { queue, random: random.fork("jobs") };
         let sender = Arc::new(JobSender { queue: sender, removals_min });
-        (Arc::new(Self(Mutex::new(State { rows, random, errors: 0 }), sender)), jobs)
+        (
+            Arc::new(Self(
+                Mutex::new(State { rows, random, errors: 0, is_stalled: false }),
+                sender,
+            )),
+            jobs,
+        )
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("a run has one thread")
+    }
+
+    #[cfg(test)]
+    pub(super) fn stall(&self, is_stalled: bool) {
+        self.state().is_stalled = is_stalled;
     }
 
     pub(super) fn apply(&self, batch: &[Write]) {
@@ -95,8 +108,8 @@ impl PageSource for DiskPages {
     }
 
     fn read(&self, key: &Bytes, may_defer: bool) -> Result<Option<Bytes>, Miss> {
-        let State { rows, random, errors } = &mut *self.state();
-        if may_defer && random.chance(DEFERRED) {
+        let State { rows, random, errors, is_stalled } = &mut *self.state();
+        if may_defer && (*is_stalled || random.chance(DEFERRED)) {
             return Err(Miss::Later);
         }
         if random.chance(*errors) { Err(Miss::Unreadable) } else { Ok(rows.get(key).cloned()) }

@@ -2,12 +2,17 @@
 //!
 //! Such a step latches every key that it reads. In a group of up to three owners it reads this
 //! node's copy, and the other owners confirm the read when they vote. If they cannot, the step runs
-//! again and reads those keys from a majority. Large collections always take that path, because
-//! their owners must load them first.
+//! again and reads those keys from a majority.
+//!
+//! An owner confirms a large collection only if it has that collection open. Its vote then also replaces the request to load
+//! (`loading`). Collections in rows are always read from a majority, because an evicted one takes long to load again.
 
+use moim_core::object::Header;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::fence::CheckedRead;
 use moim_protocol::rule::FenceRule;
 use moim_replication::quorums::{Quorums, StepEvent};
+use moim_state::admitted::AdmittedRequest;
 use moim_state::fence_tasks::{FenceTask, OwnCopy};
 use moim_state::node_state::{NodeState, Timer};
 use moim_state::read_latches::Reason;
@@ -39,12 +44,12 @@ impl Step {
         if let Phase::Abandoned = self.phase() {
             return;
         }
+        let copy = copy.and_then(|copy| self.with_elements(at, copy, state));
         let StepKind::Fenced(fenced) = &mut self.kind else { return };
         let step_key = &mut self.key_reads[at];
         let is_confirmable = |copy: &OwnCopy| {
             copy.stored.as_ref().is_none_or(|it| {
-                it.header.large().is_none()
-                    && !state.may_announce_expiry(&step_key.target, &it.header)
+                !state.may_announce_expiry(&step_key.target, &it.header)
                     && !(self.loads.may_write
                         && !self.admitted.sets.is_single()
                         && state.expires_within(&it.header, EXPIRING_MS))
@@ -60,15 +65,40 @@ impl Step {
         fenced.reveals = fenced.reveals.max(batch);
         fenced.reads.push(CheckedRead {
             key: target.shared_key(),
-            digest: header.map(moim_core::object::Header::digest),
+            digest: header.map(Header::digest),
             complete: (!is_live).then_some(step_key.complete),
         });
+        self.loads.checked.extend(header.and_then(Header::large).map(|it| (at, it.digest())));
         state.stats.replica_requests += 1;
         if self.admitted.is_use {
             state.store.note_read(&target.data_key, state.uptime_ms());
             state.limits.note_use(target, is_live, 0);
         }
         self.load(at, stored, budget, state);
+    }
+
+    /// Opens a copy that is a large collection. Returns `None` if the step must read that collection from a majority.
+    fn with_elements(
+        &self,
+        at: usize,
+        mut copy: OwnCopy,
+        state: &mut NodeState,
+    ) -> Option<OwnCopy> {
+        if let Some(stored) = &mut copy.stored
+            && let Some(stub) = stored.header.large()
+        {
+            let AdmittedRequest { sets, centres, w, .. } = &self.admitted;
+            // One vote shows that a majority has the collection open. Earlier versions vote without that.
+            if sets.is_single()
+                || !sets.majority_reaches(*w, centres)
+                || state.feature_level() < FeatureLevel::SEVEN
+            {
+                return None;
+            }
+            let key = &self.key_reads[at].target.data_key;
+            stored.header = Header::Collection(state.store.open_at_once(key, stub)?);
+        }
+        Some(copy)
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A step that may change a large collection runs only when W owners have it in memory (`quorums/owner_loads`). A
 //! request runs only if enough of its time is left for the write. So a slow load fails a request without any effect.
+//! After a checked read, the owners' votes show that they have the collection (`checking`).
 
 use moim_core::object::{Collection, Header};
 use moim_protocol::api::{Intent, Outcome, ReplicaError};
@@ -71,16 +72,24 @@ impl Step {
     /// The failure for a request whose write could outlast its deadline.
     pub(super) fn lack_of_time(&self, waiter: &Waiter, state: &NodeState) -> Option<Outcome> {
         // After an earlier attempt, no failure may say that nothing was written.
-        if self.loads.asked.is_empty() || self.kind.superseded() > 0 || !waiter.may_write() {
+        if self.loaded_by_owners().next().is_none()
+            || self.kind.superseded() > 0
+            || !waiter.may_write()
+        {
             return None;
         }
         let is_late = state.now.mono_ms > waiter.latest_start_mono_ms();
         (is_late && self.may_use_large(waiter)).then(|| waiter.still_loading(state))
     }
 
+    /// The positions of the large collections that the owners have loaded, or must have open to vote.
+    fn loaded_by_owners(&self) -> impl Iterator<Item = usize> {
+        self.loads.asked.iter().map(|it| it.0).chain(self.loads.checked.keys().copied())
+    }
+
     /// Whether a request may use a collection that the owners have loaded. A script need not name its keys.
     fn may_use_large(&self, waiter: &Waiter) -> bool {
-        self.loads.asked.iter().any(|it| waiter.names(self.key_reads[it.0].target.key()))
+        self.loaded_by_owners().any(|at| waiter.names(self.key_reads[at].target.key()))
             || waiter.programs().iter().any(Program::has_script)
     }
 
@@ -157,7 +166,8 @@ impl Queues {
         state: &mut NodeState,
     ) {
         let is_asked = step.loads.asked.iter().any(|it| (it.0, it.1) == (at, wanted.digest()));
-        if is_asked || state.has_bug(Mutation::OwnersLoadLate) {
+        let is_checked = step.loads.checked.get(&at) == Some(&wanted.digest());
+        if is_asked || is_checked || state.has_bug(Mutation::OwnersLoadLate) {
             return;
         }
         let admitted = AdmittedRequest { target: step.target_at(at), ..step.admitted.clone() };

@@ -101,6 +101,8 @@ pub(super) struct StepLoads {
     pub(super) large: BTreeSet<usize>,
     /// The states that the owners were asked to load: the position, the digest and the operation.
     pub(super) asked: Vec<(usize, u128, OpId)>,
+    /// The states that the owners confirm with their votes instead: the position and the digest.
+    pub(super) checked: BTreeMap<usize, u128>,
     /// The step does not run in the turns of this millisecond.
     pub(super) stale_mono_ms: Option<u64>,
     /// Whether a request was rejected for lack of time. Its client will probably retry.

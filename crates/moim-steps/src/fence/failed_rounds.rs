@@ -146,10 +146,13 @@ impl FencedGroup {
         for (id, _) in Entry::decode_replies(entry.replies.clone()) {
             lead.pending.entry(id).and_modify(|pending| pending.is_proposed = false);
         }
-        // A collection would otherwise gain a writer with each refusal.
+        // A collection would otherwise gain a writer with each refusal. The refused state of a large one may stay in the caches,
+        // so no later write may claim to have seen it.
         let own = state.own();
         for write in &batch.writes {
-            if let Header::Collection(it) = &write.stored.header {
+            if let Header::Collection(it) = &write.stored.header
+                && !it.is_large()
+            {
                 state.epochs.discard_write(&write.target.data_key, own, it);
             }
         }

@@ -9,7 +9,7 @@ use moim_core::NamespaceId;
 use moim_core::quorum::Level;
 use moim_node::Node;
 use moim_protocol::api::Action;
-use moim_protocol::membership::Change;
+use moim_protocol::membership::{Change, FeatureLevel};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::options::Options;
@@ -229,6 +229,51 @@ fn every_job_that_leaves_a_backlog_reaches_its_consumer() {
         received < popped
     };
     assert!([55, 50, 60].into_iter().any(loses_jobs), "the scenario loses no job without the rule");
+}
+
+/// Returns a stage with a paged list, which all owners have open.
+fn with_paged_list(mutation: Option<Mutation>) -> Stage {
+    let mut stage = Stage::new(AVAILABLE, |it| (it.keeps_rows, it.mutation) = (false, mutation));
+    let a = stage.nodes[0];
+    assert_eq!(stage.node(a).feature_level(), FeatureLevel::LATEST);
+    stage.fill(a, "{t}list");
+    assert_eq!(number(&stage.retry(a, "lpop {t}list")), 0);
+    wait(&mut stage.world, SECOND_US);
+    stage
+}
+
+#[test]
+fn a_pop_from_an_open_list_needs_no_majority_read() {
+    let mut stage = with_paged_list(None);
+    let checked = stage.total(|it| it.checked_steps);
+    for (job, node) in (1..).zip(stage.nodes) {
+        assert_eq!(stage.call(node, "lpop {t}list").map(|it| number(&it)), Ok(job));
+    }
+    assert_eq!(stage.total(|it| it.checked_steps), checked + 3);
+}
+
+#[test]
+fn a_pop_fails_without_effect_while_only_the_leader_can_open_its_list() {
+    let fails_without_effect = |mutation| {
+        let mut stage = with_paged_list(mutation);
+        let [a, b, c] = stage.nodes;
+        let stall = |stage: &Stage, is_stalled| {
+            for node in [b, c] {
+                stage.world.servers[node].disk.pages.as_ref().unwrap().stall(is_stalled);
+            }
+        };
+        for node in [b, c] {
+            stage.restart(&[node]);
+        }
+        stall(&stage, true);
+        stage.retry(a, "incr {t}count");
+        let reply = stage.call(a, "lpop {t}list");
+        stall(&stage, false);
+        wait(&mut stage.world, 5 * SECOND_US);
+        reply == Err(true) && stage.items(b, "{t}list").into_iter().eq(1..ITEMS)
+    };
+    assert!(fails_without_effect(None));
+    assert!(!fails_without_effect(Some(Mutation::OwnersLoadLate)));
 }
 
 /// Pops from a list that takes about six seconds to load, through every running node. Meanwhile it increments another key

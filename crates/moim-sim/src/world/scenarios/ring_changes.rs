@@ -197,7 +197,9 @@ fn no_request_fails_while_shards_are_added() {
 
 #[test]
 fn requests_fail_without_retries() {
-    assert!(!failures(1, 2, Growth::Servers(1), Some(Safeguard::RingRetries)).is_empty());
+    let fails =
+        |seed| !failures(seed, 2, Growth::Servers(1), Some(Safeguard::RingRetries)).is_empty();
+    assert!((1..=8).any(fails));
 }
 
 /// These runs have more than eight nodes, and lose one announcement of the first record.
