@@ -329,6 +329,32 @@ pub(crate) fn zadd_small(inputs: &Inputs<'_>) -> Vec<Command> {
     one!("zadd {key} ch 1{pass} m5", ":1")
 }
 
+/// Gives each request a large hash of its own.
+pub(crate) fn fill_large_hash(inputs: &Inputs<'_>) -> Vec<Command> {
+    let (key, fields) = (inputs.key(), joined(0..400, |field| format!("f{field} {:032}", 2)));
+    one!("hset {key} {fields}", ":400")
+}
+
+pub(crate) fn hget_large(inputs: &Inputs<'_>) -> Vec<Command> {
+    let (key, value) = (inputs.key(), 2);
+    one!("hget {key} f300", "$32 {value:032}")
+}
+
+pub(crate) fn fill_page(inputs: &Inputs<'_>) -> Vec<Command> {
+    let (key, page) = (inputs.key(), ".".repeat(300_000));
+    one!("set {key} {page} ex 1800", "+OK")
+}
+
+pub(crate) fn append_to_page(inputs: &Inputs<'_>) -> Vec<Command> {
+    let (key, length) = (inputs.key(), 300_000 + inputs.pass);
+    one!("append {key} x", ":{length}")
+}
+
+pub(crate) fn dbsize(inputs: &Inputs<'_>) -> Vec<Command> {
+    let keys = inputs.elements;
+    one!("dbsize", ":{keys}")
+}
+
 pub(crate) fn fill_large_set(inputs: &Inputs<'_>) -> Vec<Command> {
     let members = joined(inputs.filled(), |member| format!("{member} member:{member:012}"));
     let added = inputs.filled().count();

@@ -77,15 +77,14 @@ impl Disk {
 
     /// A load is so short that the log still has the previous value of each key.
     fn logged_bytes(&mut self, batch: &Batch) -> usize {
-        let base_ends_with = |key: &[u8], end: &[u8]| matches!(self.pages.0.get(Family::Data, key), Ok(Some(base)) if base.ends_with(end));
+        let base_of = |key: &[u8]| self.pages.0.get(Family::Data, key).ok().flatten();
         let had_part = |key: &[u8], place: std::ops::Range<usize>, part: &[u8]| {
             let source = self.pages.0.get(Family::Meta, key).ok().flatten();
             source.is_some_and(|it| it.get(place) == Some(part))
         };
         let bytes = |write: &Write| {
             let excerpt = self.excerpts.excerpt_for(write, had_part);
-            let patch =
-                excerpt.or_else(|| patch_for(write, keyspace::revised_value, base_ends_with));
+            let patch = excerpt.or_else(|| patch_for(write, keyspace::PATCH_RULE, base_of));
             patch.as_ref().unwrap_or(write).bytes() + write.count() * WRITE_HEAD_BYTES
         };
         let total = batch.iter().map(bytes).sum();

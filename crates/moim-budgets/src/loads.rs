@@ -46,6 +46,9 @@ const REFRESH_LOG: (Count, f64) = (LoggedBytes, 2_183.0 * REPLICAS);
 /// A write of a hash should log its fields once.
 const HASH_LOG: (Count, f64) = (LoggedBytes, 2_900.0 * REPLICAS);
 
+/// A small change of a long string should neither send nor log the string.
+const PAGE_CHANGE: &[(Count, f64)] = &[(PeerBytes, 1_000.0), (LoggedBytes, 1_000.0 * REPLICAS)];
+
 const fn refresh(name: &'static str, request: Script) -> Load {
     Load::new(name, request).after(set_session).checked_by(get_session)
 }
@@ -100,6 +103,9 @@ pub(crate) const LOADS: &[Load] = &[
         .after(fill_session_hash)
         .checked_by(get_saved_field)
         .aims(&[HASH_LOG]),
+    // Small changes of a string of 300 KB.
+    Load::new("page-expire", expire_session).after(fill_page).alone().requests(6).aims(PAGE_CHANGE),
+    Load::new("page-append", append_to_page).after(fill_page).alone().requests(6).aims(PAGE_CHANGE),
     // Steps in one slot.
     INCR.aims(&[(PeerBytes, 700.0), (LoggedBytes, 1_400.0)]),
     named("incr-alone", INCR.alone()).aims(&[(Syncs, 3.3)]),
@@ -205,10 +211,23 @@ pub(crate) const LOADS: &[Load] = &[
     named("keys-six-nodes", KEYS.cluster(6, 1)).aims(&[(RoundTrips, 4.0), (Messages, 45.0)]),
     Load { request: list_all, ..named("keys-all", KEYS) }.aims(&[(Messages, 18.0)]),
     Load { request: scan_in_script, elements: 20_000, ..named("scan-in-script", KEYS) },
+    // The clients of a node share two counts.
+    Load::new("dbsize", dbsize)
+        .collection(fill_other_strings, 2_000)
+        .requests(48)
+        .aims(&[(Messages, 0.5)]),
     // Consistent namespaces.
     named("consistent-get", GET.consistent()),
     named("consistent-set", SET.consistent()),
     // Large collections. A load must fill several tails, so that it pays for their pages.
+    Load::new("hget-large", hget_large)
+        .after(fill_large_hash)
+        .idle()
+        .aims(&[(RoundTrips, 1.0), (Messages, 2.0)]),
+    Load::new("hset-large", hset)
+        .after(fill_large_hash)
+        .idle_at(Entry::Leader)
+        .aims(&[(RoundTrips, 2.0)]),
     zadd("zadd-400", 400),
     zadd("zadd-400-alone", 400).alone(),
     zadd("zadd-2k", 2_000).requests(1_200),

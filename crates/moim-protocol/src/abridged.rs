@@ -9,6 +9,8 @@
 //!           values, and the object's last bytes
 //! step      0 skips the value. Otherwise (length + 1):varint and the bytes before the value
 //! ```
+//!
+//! From feature level 7 on, a string with a small change has a count of 0, and then a [`splice`] of the base's value.
 
 use std::ops::Range;
 
@@ -16,9 +18,11 @@ use bytes::{BufMut, Bytes};
 use moim_core::codec::{Put, Reader};
 use moim_core::fingerprint;
 use moim_core::object::Header;
+use moim_storage::splice;
 use smallvec::SmallVec;
 
 use crate::stored::StoredObject;
+use crate::stored_vote::split_string;
 
 /// Searching many short elements costs more than sending them. The shortest object that is abridged
 /// may have this many.
@@ -46,6 +50,13 @@ pub fn abridge(object: &StoredObject, base: &StoredObject, bytes_min: usize) -> 
     let shared =
         pairs.map(|(own, held)| (object.encoded[own.clone()] == base.encoded[held]).then_some(own));
     omit(&object.encoded, shared, bytes_min)
+}
+
+/// Omits the bytes that a changed string shares with `base`. Returns `None` unless they are most of its value.
+pub fn abridge_changed(object: &StoredObject, base: &StoredObject) -> Option<Bytes> {
+    let ((_, new), (_, old)) = split_string(&object.encoded).zip(split_string(&base.encoded))?;
+    let splice = splice::between(old, &object.encoded, object.encoded.len() - new.len())?;
+    Some([&fingerprint(&object.encoded).to_be_bytes()[..], &[0], &splice].concat().into())
 }
 
 /// Like [`abridge`], but omits all values.
@@ -89,14 +100,19 @@ pub fn restore(abridged: &Bytes, base: &StoredObject, verifies: bool) -> Option<
     let mut reader = Reader::new(abridged.clone());
     let checksum = reader.u64("checksum").ok()?;
     let count = reader.count("number of values", held.len()).ok()?;
-    let mut whole = Vec::with_capacity(abridged.len() + base.encoded.len());
-    for value in held.into_iter().take(count) {
-        if let Some(length) = reader.count("step", usize::MAX).ok()?.checked_sub(1) {
-            whole.put_slice(&reader.take("bytes before a value", length).ok()?);
-            whole.put_slice(&base.encoded[value]);
+    let whole = if count == 0 {
+        splice::apply(&reader.rest(), split_string(&base.encoded)?.1)?
+    } else {
+        let mut whole = Vec::with_capacity(abridged.len() + base.encoded.len());
+        for value in held.into_iter().take(count) {
+            if let Some(length) = reader.count("step", usize::MAX).ok()?.checked_sub(1) {
+                whole.put_slice(&reader.take("bytes before a value", length).ok()?);
+                whole.put_slice(&base.encoded[value]);
+            }
         }
-    }
-    whole.put_slice(&reader.rest());
+        whole.put_slice(&reader.rest());
+        whole
+    };
     // Caches count the length of the bytes, so they must not have spare capacity.
     (fingerprint(&whole) == checksum || !verifies).then(|| whole.into_boxed_slice().into())
 }
@@ -111,9 +127,13 @@ pub(crate) mod tests {
     use super::*;
 
     pub(crate) fn string(written_ms: u64, byte: u8) -> StoredObject {
+        string_of(written_ms, vec![byte; 2_048])
+    }
+
+    pub(crate) fn string_of(written_ms: u64, value: Vec<u8>) -> StoredObject {
         let actor = Actor { node: NodeId(7), epoch: Epoch { run: 9, serial: 0 } };
         let dot = Dot { actor, counter: 1 };
-        let value = Bytes::from(vec![byte; 2_048]);
+        let value = Bytes::from(value);
         StoredObject::new(Object::Lww(Version::of_value(Hlc::from_millis(written_ms), dot, value)))
     }
 
@@ -129,6 +149,16 @@ pub(crate) mod tests {
     #[test]
     fn a_changed_value_is_not_omitted() {
         assert_eq!(abridge(&string(3, 7), &string(2, 8), 0), None);
+    }
+
+    #[test]
+    fn a_small_change_is_restored_only_from_a_base_with_the_other_bytes() {
+        let object = string_of(3, [&[7; 2_048][..], b"more"].concat());
+        let abridged = abridge_changed(&object, &string(2, 7)).unwrap();
+        assert!(abridged.len() < 100);
+        assert_eq!(abridge_changed(&object, &string(2, 8)), None);
+        assert_eq!(restore(&abridged, &string(2, 8), true), None);
+        assert_eq!(restore(&abridged, &string(1, 7), true), Some(object.encoded));
     }
 
     proptest! {

@@ -4,16 +4,19 @@
 //! *borrows* the value from the key's object on the same disk, and leaves it out. The store replaces the record with a whole
 //! one before that object loses the value. A server calls [`fill_in`] before its node starts.
 //!
+//! From feature level 7 on, a step that changes a few bytes borrows too. The record then has a [`splice`] of the borrowed value.
+//!
 //! The replies also leave out the values of the record's own objects.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes};
 use moim_core::codec::{DecodeError, Put as _, Reader};
 use moim_core::object::Header;
 use moim_storage::excerpt::ExcerptRule;
+use moim_storage::splice;
 
 use crate::fields::{list, option, put_list};
 use crate::keyspace::{META_FENCE_VOTE, PREFIX_BYTES};
@@ -48,6 +51,8 @@ pub struct Loan {
     pub write: usize,
     /// The persisted key of that write.
     pub data_key: Bytes,
+    /// If the write changes the value, the digest of the version that lends it, and a splice of that version's value.
+    pub change: Option<(u128, Bytes)>,
 }
 
 /// Replies with fewer bytes in bulk strings are not searched for quotes.
@@ -134,11 +139,20 @@ pub fn encode_borrowing(round: RoundId, entry: &Entry, loans: &[Loan]) -> Vec<u8
         out.extend_from_slice(&loan.data_key[..PREFIX_BYTES]);
     });
     fence::put_gaps(&mut out, &gaps);
-    if !quotes.is_empty() {
+    let changes: Vec<_> =
+        loans.iter().enumerate().filter_map(|(at, it)| Some((at, it.change.as_ref()?))).collect();
+    if !quotes.is_empty() || !changes.is_empty() {
         put_list(&mut out, &quotes, |out, quote| {
             for number in [quote.write, quote.place.start, quote.place.len()] {
                 out.put_varint(number as u64);
             }
+        });
+    }
+    if !changes.is_empty() {
+        put_list(&mut out, &changes, |out, (at, (digest, splice))| {
+            out.put_varint(*at as u64);
+            out.put_u128(*digest);
+            out.put_length_prefixed(splice);
         });
     }
     out
@@ -179,9 +193,10 @@ impl Borrowing {
         let loan = |reader: &mut Reader| {
             let write = reader.count("position of a write", last_write)?;
             let prefix = reader.take("prefix of a key", PREFIX_BYTES)?;
-            Ok(Loan { write, data_key: [&prefix[..], &entry.writes[write].key].concat().into() })
+            let data_key = [&prefix[..], &entry.writes[write].key].concat().into();
+            Ok(Loan { write, data_key, change: None })
         };
-        let loans = list(reader, loan).ok()?;
+        let mut loans = list(reader, loan).ok()?;
         let gaps = fence::gaps(reader).ok()?;
         let quote = |reader: &mut Reader| {
             let object = &entry.writes[reader.count("position of a write", last_write)?].object;
@@ -189,6 +204,15 @@ impl Borrowing {
             Ok(rest.slice(..reader.count("length of a quote", rest.len())?))
         };
         let quotes = if reader.remaining() > 0 { list(reader, quote).ok()? } else { Vec::new() };
+        if reader.remaining() > 0 {
+            let change = |reader: &mut Reader| {
+                let at = reader.count("position of a loan", last_write)?;
+                Ok((at, (reader.u128("digest")?, reader.slice("splice")?)))
+            };
+            for (at, change) in list(reader, change).ok()? {
+                loans.get_mut(at)?.change = Some(change);
+            }
+        }
         Some(Self { round, entry, loans, gaps, quotes })
     }
 
@@ -198,15 +222,20 @@ impl Borrowing {
         for (loan, object) in self.loans.iter().zip(objects) {
             let write = &mut self.entry.writes[loan.write];
             let (header, value) = split_string(object.as_ref()?)?;
-            if ![write.same_value_as?, Header::of(&write.object)?.digest()]
-                .contains(&header.digest())
-            {
-                return None;
-            }
-            write.object = [&write.object[..], value].concat().into();
-            values.push(value);
+            let is_own = header.digest() == Header::of(&write.object)?.digest();
+            let start = write.object.len();
+            write.object = match &loan.change {
+                Some((digest, splice)) if *digest == header.digest() => {
+                    [&write.object[..], &splice::apply(splice, value)?].concat().into()
+                }
+                _ if is_own || write.same_value_as == Some(header.digest()) => {
+                    [&write.object[..], value].concat().into()
+                }
+                _ => return None,
+            };
+            values.push(write.object.slice(start..));
         }
-        values.extend(self.quotes.iter().map(|it| &it[..]));
+        let values: Vec<&[u8]> = values.iter().chain(&self.quotes).map(|it| &it[..]).collect();
         self.entry.replies = insert_values(&self.entry.replies, &self.gaps, &values)?;
         let end = if self.loans.is_empty() && !self.quotes.is_empty() { &[] } else { FILLED };
         Some([&encode(self.round, Some(&self.entry))[..], end].concat().into())
@@ -249,7 +278,7 @@ mod tests {
             writes: [1, 2, 3].map(write).into(),
             replies: replies.concat().into(),
         };
-        let loan = [Loan { write: 0, data_key: vec![0; PREFIX_BYTES].into() }];
+        let loan = [Loan { write: 0, data_key: vec![0; PREFIX_BYTES].into(), change: None }];
         for (loans, copies, values) in [(&[][..], 4, Values::Own), (&loan, 3, Values::Borrowed)] {
             let record = encode_borrowing(RoundId::default(), &entry, loans);
             assert_eq!(record.len() / 2_048, copies);

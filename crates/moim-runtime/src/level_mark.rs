@@ -32,7 +32,9 @@ impl LevelMark {
         match (self.write)(level) {
             Ok(()) => {
                 self.written = Some(level);
-                disk.allow_patches();
+                if level >= FeatureLevel::SEVEN {
+                    disk.allow_patches();
+                }
                 disk.allow_summaries();
                 disk.allow_excerpts();
             }

@@ -17,7 +17,7 @@ use std::ops::Range;
 use bytes::{Buf as _, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::patch::VALUE_BYTES;
+use crate::patch::VALUE_BYTES_MIN;
 use crate::{Batch, Family, StorageError, Write};
 
 const KEY_PREFIX: &[u8] = b"\0excerpt/";
@@ -61,7 +61,7 @@ impl Excerpts {
         if *family == Family::Meta && key.starts_with(self.rule.key_prefix) {
             self.note_source(key, value);
         }
-        if *family != Family::Data || self.parts.is_empty() || !VALUE_BYTES.contains(&value.len()) {
+        if *family != Family::Data || self.parts.is_empty() || value.len() < VALUE_BYTES_MIN {
             return None;
         }
         let hash = xxh3_64(value);
@@ -82,7 +82,7 @@ impl Excerpts {
 
     fn note_source(&mut self, key: &Bytes, source: &Bytes) {
         self.in_record.insert(key.clone(), source.clone());
-        if source.len() < *VALUE_BYTES.start() {
+        if source.len() < VALUE_BYTES_MIN {
             return;
         }
         if self.parts.len() >= PARTS_MAX {
@@ -90,7 +90,7 @@ impl Excerpts {
         }
         let parts = (self.rule.parts)(source).into_iter();
         let room = PARTS_MAX - self.parts.len();
-        for part in parts.filter(|it| VALUE_BYTES.contains(&it.len())).take(room) {
+        for part in parts.filter(|it| it.len() >= VALUE_BYTES_MIN).take(room) {
             self.parts.insert(xxh3_64(&source[part.clone()]), (key.clone(), part.start));
         }
     }

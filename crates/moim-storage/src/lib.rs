@@ -31,6 +31,7 @@ pub mod format1;
 mod gaps;
 pub mod hash_table;
 pub mod heap;
+mod legacy;
 mod log;
 pub mod lsm;
 pub mod memory;
@@ -40,6 +41,7 @@ mod mutations;
 mod page;
 pub mod patch;
 pub mod salvage;
+pub mod splice;
 pub mod summary;
 pub mod tables;
 
@@ -427,7 +429,7 @@ pub trait Engine: Send + Sync {
     /// overwritten data promptly, even if that takes much more compaction work than usual.
     fn set_short_of_space(&self, _is_short: bool) {}
 
-    /// Lets the commit log store [patches](patch), which disk formats below 5 do not have. Only the first call has an effect.
+    /// Lets the commit log store [patches](patch), which disk formats below 8 do not have. Only the first call has an effect.
     fn allow_patches(&self, _rule: patch::PatchRule) {}
 
     /// Lets the commit log store [excerpts](excerpt), which disk formats below 6 do not have. Only

@@ -188,7 +188,7 @@ pub fn salvage(
                 owner.redo(&meta)
             }
         };
-        has_bases &= patch::expand(&mut batch, |key| engine.get(Family::Data, key))?;
+        has_bases &= patch::expand(&mut batch, &mut 0, |key| engine.get(Family::Data, key))?;
         has_bases &= excerpt::expand(&mut batch, |key| engine.get(Family::Meta, key))?;
         guesses.extend(is_guess.then(|| Guess { range: None, writes: batch.clone() }));
         for write in &batch {

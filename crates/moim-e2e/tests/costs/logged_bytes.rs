@@ -83,6 +83,34 @@ fn mset_and_del_of_a_thousand_keys_log_little_for_each() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn small_changes_of_a_long_string_log_little_and_survive_a_crash() -> Result<()> {
+    const BYTES: u32 = 300_000;
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let (mut client, mut value) = (cluster.redis(1)?, "v".repeat(BYTES as usize));
+    client.expect(&["SET", "page", &value])?;
+    let logged = logged_by(&cluster, || {
+        for round in 0..10 {
+            let at = round * 29_000;
+            client.expect(&["EXPIRE", "page", &format!("900{round}")])?;
+            client.expect(&["APPEND", "page", "a"])?;
+            client.expect(&["SETRANGE", "page", &at.to_string(), "s"])?;
+            value.push('a');
+            value.replace_range(at..=at, "s");
+        }
+        Ok(())
+    })?;
+    step!("30 changes have logged {logged} bytes");
+    ensure!(logged < f64::from(30 * 3 * BYTES / 5), "30 changes have logged {logged} bytes");
+    cluster.kill(&ALL)?;
+    cluster.restart(&ALL)?;
+    eventually("the changed value is back", || {
+        ensure!(cluster.redis(2)?.expect(&["GET", "page"])?.bytes() == Some(value.as_bytes()));
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "long"]
 fn a_refresh_logs_less_than_its_set_and_survives_a_crash() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     let value = "v".repeat(2_048);

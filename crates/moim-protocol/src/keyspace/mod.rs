@@ -640,13 +640,18 @@ pub fn reclaim(encoded: &[u8], wall_ms: u64, grace_ms: u64) -> Reclaim {
     }
 }
 
-/// The [rule for patches](moim_storage::patch). Returns the value of a revised string, because `EXPIRE` and its relatives
-/// keep it. A consistent group's objects are logged whole, because a salvage trusts each readable write of a group.
-pub fn revised_value(encoded: &[u8]) -> Option<&[u8]> {
-    let header = Header::of(encoded).filter(|it| !is_logged(it))?;
-    let Header::Lww(version) = header else { return None };
-    version.is_revision().then(|| &encoded[version.header_bytes()..])
-}
+/// Lets the commit log patch a revised string, because `EXPIRE`, `APPEND` and their relatives keep most of it. A consistent
+/// group's objects are logged whole, because a salvage trusts each readable write of a group.
+pub const PATCH_RULE: moim_storage::patch::PatchRule = moim_storage::patch::PatchRule {
+    is_revision: |encoded| {
+        let header = Header::of(encoded).filter(|it| !is_logged(it));
+        matches!(header, Some(Header::Lww(version)) if version.is_revision())
+    },
+    header_bytes: |encoded| match Header::of(encoded)? {
+        Header::Lww(version) => Some(version.header_bytes()),
+        Header::Collection(_) | Header::Siblings(_) => None,
+    },
+};
 
 /// Returns the bytes that precede the user's key in a persisted key.
 #[inline]

@@ -95,9 +95,9 @@ impl Disk {
         Self { engine, inbox, threads: None, room, faults, stats, injected_latency, compaction }
     }
 
-    /// Lets the commit log leave out the value of a refreshed string.
+    /// Lets the commit log leave out the unchanged bytes of a string. The directory must be marked first.
     pub(crate) fn allow_patches(&self) {
-        self.engine.allow_patches(moim_protocol::keyspace::revised_value);
+        self.engine.allow_patches(moim_protocol::keyspace::PATCH_RULE);
     }
 
     /// Lets the commit log refer to the objects in a vote. The directory must be marked first.

@@ -10,7 +10,7 @@ use moim_core::object::{Header, expiry_of};
 use moim_protocol::api::BatchId;
 use moim_protocol::message::fence::{Entry, EntryWrite, RoundId, StepWrite};
 use moim_protocol::stored_vote::{self, Loan, split_string};
-use moim_storage::{Family, Write};
+use moim_storage::{Family, Write, splice};
 
 use super::Store;
 
@@ -55,11 +55,12 @@ impl Store {
     }
 
     /// Adds a vote to this turn's batch, and returns the batch. `locate` returns the persisted key of a user's key.
+    /// A string of at least `changed_bytes_min` may borrow from a value that it has changed.
     pub fn write_vote(
         &mut self,
         meta_key: Bytes,
         (round, entry): (RoundId, Option<&Arc<Entry>>),
-        wall_ms: u64,
+        (wall_ms, changed_bytes_min): (u64, usize),
         locate: impl Fn(&[u8]) -> Option<Bytes>,
     ) -> BatchId {
         let Some(entry) = entry else {
@@ -68,13 +69,13 @@ impl Store {
         let mut loans = Vec::new();
         let mut until_wall_ms = u64::MAX;
         for (at, write) in entry.writes.iter().enumerate() {
-            if write.same_value_as.is_some()
+            if (write.same_value_as.is_some() || write.object.len() >= changed_bytes_min)
                 && let Some(data_key) = locate(&write.key)
-                && let Some(until_ms) = self.lends_until_ms(&data_key, write)
+                && let Some((loan, until_ms)) = self.loan_for((at, write), data_key)
                 && wall_ms < until_ms
             {
                 until_wall_ms = until_wall_ms.min(until_ms);
-                loans.push(Loan { write: at, data_key });
+                loans.push(loan);
             }
         }
         loans.sort_unstable_by(|one, other| one.data_key.cmp(&other.data_key));
@@ -93,14 +94,24 @@ impl Store {
         batch
     }
 
-    /// Returns the Unix millisecond until which a key can lend the value of a write, if it has that value.
-    fn lends_until_ms(&self, key: &Bytes, write: &EntryWrite) -> Option<u64> {
-        let held = self.peek_at(key)?.encoded();
-        let ((header, _), _) = split_string(held).zip(split_string(&write.object))?;
+    /// Returns the loan for the write at a position, if its key has most of its value. Also returns the Unix millisecond at
+    /// which the loan must end.
+    fn loan_for(&self, (at, write): (usize, &EntryWrite), data_key: Bytes) -> Option<(Loan, u64)> {
+        let (_, new) = split_string(&write.object)?;
+        let cached = self.peek_at(&data_key)?;
+        let held = cached.encoded();
+        let (header, old) = split_string(held)?;
+        let change = match write.same_value_as {
+            Some(digest) if digest == header.digest() => None,
+            None if !cached.is_header() => {
+                Some((header.digest(), splice::between(old, new, 0)?.into()))
+            }
+            _ => return None,
+        };
         let deadlines =
             [expiry_of(held), expiry_of(&write.object)].into_iter().filter(|&it| it != 0);
         let until_ms = deadlines.min().unwrap_or(u64::MAX).saturating_sub(MARGIN_MS);
-        (write.same_value_as == Some(header.digest())).then_some(until_ms)
+        Some((Loan { write: at, data_key, change }, until_ms))
     }
 
     fn put_vote(&mut self, key: Bytes, record: Vec<u8>) -> BatchId {
@@ -145,6 +156,7 @@ mod tests {
     use moim_core::clock::Hlc;
     use moim_protocol::keyspace::{self, META_FENCE_VOTE};
     use moim_protocol::options::Options;
+    use moim_protocol::stored::StoredObject;
     use moim_protocol::stored_vote::Values;
     use moim_protocol::target::Target;
     use moim_storage::memory::MemoryEngine;
@@ -157,28 +169,40 @@ mod tests {
         Target::new(NamespaceId(0), b"session", keyspace::partition(1).unwrap())
     }
 
-    /// Votes for a refresh whose replies have the value, and applies `change`. Returns what a restart finds.
-    fn after(change: impl FnOnce(&mut Store, Bytes)) -> Values {
+    /// The version that the vote writes. It may change the last byte of the value.
+    fn voted(is_changed: bool) -> StoredObject {
+        let mut encoded = stored(1, true).encoded.to_vec();
+        *encoded.last_mut().unwrap() += u8::from(is_changed);
+        StoredObject::decode(encoded.into()).unwrap()
+    }
+
+    /// Returns what a restart finds after a vote and then `change`. That must not depend on whether the vote changes the value.
+    fn after(change: impl Fn(&mut Store, Bytes)) -> Values {
+        let [same, changed] = [false, true].map(|it| after_vote(&voted(it), &change));
+        assert_eq!(same, changed);
+        same
+    }
+
+    /// Votes for a write whose replies have the value.
+    fn after_vote(voted: &StoredObject, change: impl FnOnce(&mut Store, Bytes)) -> Values {
         let mut store = Store::new(1, &Options::DEFAULT, BatchId(0));
         store.note_loaded(&target().data_key, None, true);
         store.put(target().data_key, stored(0, true));
-        let writes = [StepWrite {
-            target: target(),
-            stored: stored(1, true),
-            frees_room: false,
-            read: None,
-        }];
-        let replies = [&b"$ $1\r\nx $99999\r\n $2048\r\n"[..], &[7; 2_048], b"\r\n"]
-            .concat()
-            .repeat(2)
-            .into();
+        let writes =
+            [StepWrite { target: target(), stored: voted.clone(), frees_room: false, read: None }];
+        let (_, value) = split_string(&voted.encoded).unwrap();
+        let replies =
+            [&b"$ $1\r\nx $99999\r\n $2048\r\n"[..], value, b"\r\n"].concat().repeat(2).into();
         let mut entry = Entry { replies, ..Entry::new(Hlc::ZERO, &writes, &Vec::new()) };
         store.note_same_values(&mut entry, &writes, 0);
         let entry = Arc::new(entry);
-        store.write_vote(META_FENCE_VOTE.into(), (RoundId::default(), Some(&entry)), 0, |_| {
-            Some(target().data_key)
-        });
-        assert!(store.batch.last().unwrap().bytes() < 256);
+        store.write_vote(
+            META_FENCE_VOTE.into(),
+            (RoundId::default(), Some(&entry)),
+            (0, 0),
+            |_| Some(target().data_key),
+        );
+        assert!(store.batch.last().unwrap().bytes() < 400);
 
         change(&mut store, target().data_key);
         let disk = MemoryEngine::new(None);
@@ -196,7 +220,12 @@ mod tests {
     #[test]
     fn a_vote_borrows_from_the_earlier_version_or_from_its_own_write() {
         assert_eq!(after(|_, _| {}), Values::Borrowed);
-        assert_eq!(after(|store, key| _ = store.put(key, stored(1, true))), Values::Borrowed);
+        for own in [false, true].map(voted) {
+            assert_eq!(
+                after_vote(&own, |store, key| _ = store.put(key, own.clone())),
+                Values::Borrowed
+            );
+        }
     }
 
     #[test]
@@ -213,7 +242,7 @@ mod tests {
     fn a_vote_takes_no_value_from_another_version_on_a_damaged_disk() {
         let (family, value) = (Family::Data, stored(2, true).encoded);
         assert_eq!(
-            after(|store, key| store.batch.push(Write::Put { family, key, value })),
+            after(|store, key| store.batch.push(Write::Put { family, key, value: value.clone() })),
             Values::Lost
         );
         assert_eq!(

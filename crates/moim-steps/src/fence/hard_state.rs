@@ -9,6 +9,7 @@ use bytes::Bytes;
 use moim_core::codec::{DecodeError, Reader};
 use moim_protocol::consensus::Ballot;
 use moim_protocol::keyspace::{self, META_FENCE_LOST, META_FENCE_PROMISE, META_FENCE_VOTE};
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::fence::{Entry, GroupRef, RoundId};
 use moim_protocol::scope::{GroupId, Scope};
 use moim_protocol::stored_vote::{self, Values};
@@ -150,8 +151,11 @@ impl FencedGroup {
             vote.1 = None;
         }
         let locate = |key: &[u8]| Some(state.placement.locate(self.id.namespace, key)?.data_key);
-        self.batch =
-            state.store.write_vote(self.key(META_FENCE_VOTE), vote, state.now.wall_ms, locate);
+        let has_splices = state.feature_level() >= FeatureLevel::SEVEN;
+        let bytes_min =
+            if has_splices { state.options.cached_value_large_bytes } else { usize::MAX };
+        let limits = (state.now.wall_ms, bytes_min);
+        self.batch = state.store.write_vote(self.key(META_FENCE_VOTE), vote, limits, locate);
     }
 
     fn key(&self, kind: &[u8]) -> Bytes {

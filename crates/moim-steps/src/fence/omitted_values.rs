@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use moim_core::NodeId;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::fence::{Accept, Entry, EntryWrite, GroupMessage, RoundId, StepWrite};
 use moim_protocol::rule::Safeguard;
 use moim_protocol::stored::StoredObject;
@@ -44,9 +45,12 @@ impl Lead {
         let entry = accept.entry.as_ref()?;
         let bytes_min = state.options.cached_value_large_bytes;
         let abridge = |StepWrite { target, stored, .. }: &StepWrite| {
-            let object =
-                abridged::abridge(stored, &state.store.peek(&target.data_key)?, bytes_min)?;
-            Some((entry.position_of(target.key())?, object))
+            let base = state.store.peek(&target.data_key)?;
+            let mut object = abridged::abridge(stored, &base, bytes_min);
+            if object.is_none() && state.feature_level() >= FeatureLevel::SEVEN {
+                object = abridged::abridge_changed(stored, &base);
+            }
+            entry.position_of(target.key()).zip(object)
         };
         let large = batch.writes.iter().filter(|it| it.stored.encoded.len() >= bytes_min);
         let objects: Vec<_> = large.filter_map(abridge).collect();

@@ -55,7 +55,10 @@ impl<F: Files, T: Tables> Inner<F, T> {
     pub(super) fn need(&self, writer: &mut Writer<F>) -> Need {
         let is_full = self.is_memory_full(writer);
         let round_bytes = self.options.log().log_bytes_max / ROUND_PART;
-        let has_grown = writer.log.bytes_after(writer.flushing.mark) > round_bytes;
+        // A patch is short, but a replay copies its whole value.
+        let has_grown = writer.log.bytes_after(writer.flushing.mark)
+            + writer.flushing.patched_bytes
+            > round_bytes;
         let memtables = self.memtables.read();
         let active = &memtables.active;
         match () {
@@ -123,7 +126,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         if synced.is_ok() && is_mine && self.may_clean(&writer) {
             // The log itself remembers a failure.
             if writer.log.release(mark).is_ok() {
-                writer.flushing.mark = writer.log.seal();
+                (writer.flushing.mark, writer.flushing.patched_bytes) = (writer.log.seal(), 0);
                 Arc::make_mut(&mut self.memtables.write().active).mark();
             }
         }

@@ -62,6 +62,8 @@ pub(super) struct Flushing {
     frozen: Option<Frozen>,
     /// The segments up to this life were written before the mark. See `clean`.
     pub(super) mark: u64,
+    /// The work of replaying the patches since the mark, as bytes of log.
+    pub(super) patched_bytes: u64,
     /// The log is to be cleaned, or is being cleaned.
     pub(super) wants_cleaning: bool,
     /// The last check for full memory tables. It is cleared when the tables are switched.
@@ -279,7 +281,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
         }
         let fresh = Arc::new(Memtable::new(self.options.hash_seed));
         memtables.frozen = Some(std::mem::replace(&mut memtables.active, fresh));
-        writer.flushing.mark = writer.log.seal();
+        (writer.flushing.mark, writer.flushing.patched_bytes) = (writer.log.seal(), 0);
         writer.flushing.frozen = Some(Frozen { life: writer.flushing.mark, stay });
         writer.flushing.wants_cleaning = false;
         writer.flushing.look = None;

@@ -140,13 +140,14 @@ impl<F: Files, T: Tables> LsmEngine<F, T> {
         rule: Option<ReclaimRule>,
     ) -> Result<Self, StorageError> {
         let mut active = Memtable::new(options.hash_seed);
-        let mut has_bases = true;
+        let (mut has_bases, mut flushing) = (true, Flushing::default());
         let log = CommitLog::open(files, options.log(), |mut batch| {
-            let base_of = |family, key: &[u8]| {
-                Ok(active.fresh_value(family, key).map(Bytes::copy_from_slice))
-            };
-            has_bases &= patch::expand(&mut batch, |key| base_of(Family::Data, key)) == Ok(true);
-            has_bases &= excerpt::expand(&mut batch, |key| base_of(Family::Meta, key)) == Ok(true);
+            let base_of = |key: &[u8]| Ok(active.fresh_value(Family::Data, key));
+            let source_of =
+                |key: &[u8]| Ok(active.fresh_value(Family::Meta, key).map(Bytes::copy_from_slice));
+            has_bases &=
+                patch::expand(&mut batch, &mut flushing.patched_bytes, base_of) == Ok(true);
+            has_bases &= excerpt::expand(&mut batch, source_of) == Ok(true);
             for write in &batch {
                 active.apply(write);
             }
@@ -159,7 +160,7 @@ impl<F: Files, T: Tables> LsmEngine<F, T> {
             rule,
             patch_rule: OnceLock::new(),
             excerpts: OnceLock::new(),
-            writer: Mutex::new(Writer { log, flushing: Flushing::default() }),
+            writer: Mutex::new(Writer { log, flushing }),
             turned: Condvar::new(),
             memtables: RwLock::new(Memtables {
                 active: Arc::new(active),
@@ -226,7 +227,7 @@ impl<F: Files, T: Tables> Inner<F, T> {
     ) -> Result<(), StorageError> {
         // The active table cannot be switched while the log is locked.
         let mut writer = self.with_room(batches)?;
-        let mut patches = self.patches_of(batches);
+        let mut patches = self.patches_of(batches, &mut writer.flushing.patched_bytes);
         patches.swap(batches);
         let appended = writer.log.append(batches, durability);
         patches.swap(batches);
@@ -250,19 +251,21 @@ impl<F: Files, T: Tables> Inner<F, T> {
     }
 
     /// The caller must lock the writer, so that the mark does not move before the patches are in the log.
-    fn patches_of(&self, batches: &[Batch]) -> Patches {
+    fn patches_of(&self, batches: &[Batch], patched_bytes: &mut u64) -> Patches {
         let mut excerpts = self.excerpts.get().map(Mutex::lock);
         let memtables = self.memtables.read();
-        let base_ends_with = |key: &[u8], end: &[u8]| {
-            memtables.active.fresh_value(Family::Data, key).is_some_and(|base| base.ends_with(end))
-        };
+        let base_of = |key: &[u8]| memtables.active.fresh_value(Family::Data, key);
         let had_part = |key: &[u8], place: Range<usize>, part: &[u8]| {
             memtables.active.fresh_value(Family::Meta, key).and_then(|it| it.get(place))
                 == Some(part)
         };
         let patches = Patches::of(batches, |write| {
             let excerpt = excerpts.as_mut().and_then(|it| it.excerpt_for(write, had_part));
-            excerpt.or_else(|| patch::patch_for(write, *self.patch_rule.get()?, base_ends_with))
+            excerpt.or_else(|| {
+                let patch = patch::patch_for(write, *self.patch_rule.get()?, base_of)?;
+                *patched_bytes += patch::replay_bytes(write);
+                Some(patch)
+            })
         });
         if let Some(excerpts) = &mut excerpts {
             excerpts.end_record();

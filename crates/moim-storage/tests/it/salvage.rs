@@ -241,7 +241,10 @@ fn an_excerpt_is_lost_only_with_its_source() {
 fn a_patch_is_lost_with_its_base_and_reported_whole_as_a_guess() {
     let original = tempfile::tempdir().unwrap();
     let engine = disk::open_with(original.path(), options(), None).unwrap();
-    engine.allow_patches(|value| value.get(600..));
+    engine.allow_patches(moim_storage::patch::PatchRule {
+        is_revision: |_| true,
+        header_bytes: |_| Some(600),
+    });
     let refresh = |start| {
         let value = [value(start), value(70)].concat().into();
         Write::Put { family: Family::Data, key: "session".into(), value }

@@ -4,7 +4,7 @@ use super::*;
 
 fn open_with_patches(files: &MemoryFiles, tables: MemoryEngine) -> Subject {
     let engine = open(files, tables);
-    engine.allow_patches(|value| value.get(8..));
+    engine.allow_patches(PatchRule { is_revision: |_| true, header_bytes: |_| Some(8) });
     engine
 }
 
@@ -43,4 +43,33 @@ fn patched_values_survive_a_crash_at_any_time() {
             }
         }
     }
+}
+
+#[test]
+fn appends_log_little_and_leave_a_short_replay() {
+    const VALUE_BYTES: usize = 300_000;
+    let options = LsmOptions::for_memtable(2 << 20);
+    let open = |files: &MemoryFiles| {
+        let engine = LsmEngine::open(files.clone(), MemoryEngine::new(None), options.clone(), None);
+        let engine = engine.unwrap();
+        engine.allow_patches(PatchRule { is_revision: |_| true, header_bytes: |_| Some(8) });
+        engine
+    };
+    let mut files = MemoryFiles::default();
+    let (mut engine, mut value, mut logged_bytes) = (open(&files), vec![7; VALUE_BYTES], 0);
+    for number in 1..=300 {
+        value.push(1);
+        let write =
+            Write::Put { family: Family::Data, key: "key".into(), value: value.clone().into() };
+        engine.apply(&[vec![write]], Durability::Synced).unwrap();
+        if number % 150 == 0 {
+            logged_bytes += engine.stats().log_bytes;
+            files = files.contents_clone();
+            engine = open(&files);
+            assert_eq!(engine.get(Family::Data, b"key").unwrap().unwrap(), value);
+            let replayed_bytes = engine.inner.writer.lock().flushing.patched_bytes;
+            assert!((1..=options.log_bytes_max / 2).contains(&replayed_bytes), "{replayed_bytes}");
+        }
+    }
+    assert!(logged_bytes < 300 * VALUE_BYTES as u64 / 20, "{logged_bytes}");
 }
