@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use moim_runtime::config::{EngineKind, NodeConfig};
-use moim_runtime::metrics::{memory_bytes, program_bytes};
+use moim_runtime::metrics::cpu_time;
+use moim_runtime::platform::read_sizes;
 use tracing::warn;
 
 /// From this budget on, the allocator keeps freed memory for seconds, which saves page faults.
@@ -25,6 +26,11 @@ const EXCESS_PART: u64 = 8;
 
 /// The fastest growth of the process that the thread expects.
 const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
+
+/// While the process uses less CPU time than the first, it is checked only at the interval of the second. Each check reads
+/// a file of the kernel.
+const IDLE_CPU: Duration = Duration::from_millis(2);
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long the caches stay smaller, so that they leave room for the next large request.
 const EXCESS_KEPT: Duration = Duration::from_secs(100);
@@ -68,7 +74,11 @@ fn watch(budget_bytes: u64) -> ! {
     let mut excess = Excess { budget_bytes, bytes: 0, until: Instant::now() };
     let is_small = budget_bytes < FREED_KEPT_LONG_FROM_BYTES;
     // The program's file would take most of a small cache, and the kernel can evict it.
-    let measure = || memory_bytes().saturating_sub(if is_small { program_bytes() } else { 0 });
+    let measure = || {
+        let [all, program] =
+            read_sizes("/proc/self/status", ["VmRSS:", "RssFile:"]).unwrap_or([0; 2]);
+        all.saturating_sub(if is_small { program } else { 0 })
+    };
     loop {
         let mut size_bytes = measure();
         if size_bytes > size_bytes_max(budget_bytes) {
@@ -77,8 +87,17 @@ fn watch(budget_bytes: u64) -> ! {
         }
         EXCESS_BYTES.store(excess.update(size_bytes, Instant::now()), Ordering::Relaxed);
         let room_bytes = size_bytes_max(budget_bytes).saturating_sub(size_bytes);
+        let (began, began_cpu) = (Instant::now(), cpu_time());
         std::thread::sleep(pause(room_bytes));
+        while is_idle(began.elapsed(), cpu_time().saturating_sub(began_cpu)) {
+            std::thread::sleep(pause(room_bytes));
+        }
     }
+}
+
+/// Whether the next check can wait, because the process has used too little CPU time to grow since the last one.
+fn is_idle(elapsed: Duration, cpu: Duration) -> bool {
+    cpu < IDLE_CPU && elapsed < IDLE_PAUSE
 }
 
 /// The largest recent excess over the budget.
@@ -119,6 +138,12 @@ mod tests {
         {
             assert_eq!(excess.update(size_bytes, start + Duration::from_secs(second)), expected);
         }
+    }
+
+    #[test]
+    fn an_idle_process_is_checked_once_a_second() {
+        let waits = |ms, cpu_ms| is_idle(Duration::from_millis(ms), Duration::from_millis(cpu_ms));
+        assert_eq!([waits(990, 1), waits(1_000, 0), waits(10, 2)], [true, false, false]);
     }
 
     #[test]

@@ -163,6 +163,19 @@ fn listing_and_counting_hashes_reads_no_values() -> Result<()> {
     check_sessions(hash)
 }
 
+/// A server that is near its budget watches its own size.
+#[test]
+#[ignore = "long"]
+fn an_idle_server_with_a_small_budget_reads_little() -> Result<()> {
+    let cluster = Cluster::start_with(1, |server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", 64 << 20);
+    })?;
+    send(&cluster, (0..3 * SESSIONS).flat_map(string))?;
+    await_compactions(&cluster)?;
+    check_idle(&cluster)
+}
+
 #[test]
 #[ignore = "long"]
 fn tombstones_cost_few_reads_while_a_server_is_down() -> Result<()> {

@@ -1,7 +1,7 @@
 //! `MEMORY` and `INFO memory`: how this node uses its memory.
 
 use moim_runtime::memory::Used;
-use moim_runtime::platform::read_size;
+use moim_runtime::platform::{read_size, read_sizes};
 use moim_script::ScriptRunner;
 
 use super::super::encode::Reply;
@@ -29,8 +29,8 @@ impl MemoryNow {
             (Used { objects, clients, ..Used::default() }, 0)
         };
         // The system reports the peak of the whole process, but not of its parts.
-        let size = |label| read_size("/proc/self/status", label);
-        let resident_bytes = size("VmRSS:").zip(size("VmHWM:").map(|most| most.max(used.sum())));
+        let sizes = read_sizes("/proc/self/status", ["VmRSS:", "VmHWM:"]);
+        let resident_bytes = sizes.map(|[now, most]| (now, most.max(used.sum())));
         Self { used, budget_bytes, resident_bytes }
     }
 

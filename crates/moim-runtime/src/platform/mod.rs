@@ -13,7 +13,7 @@ mod procfs;
 use self::linux as system;
 #[cfg(not(target_os = "linux"))]
 use self::portable as system;
-pub use self::procfs::{ProcessStat, read_size};
+pub use self::procfs::{ProcessStat, read_size, read_sizes};
 pub(crate) use self::system::allowed_cores;
 pub use self::system::unnamed_file;
 pub use self::system::{process, signal_if};

@@ -3,6 +3,7 @@
 //! The crate `procfs-core` has 6,000 lines to compile, and rejects a file that lacks any of its required fields.
 
 use std::fmt::Display;
+use std::io::Read as _;
 use std::path::Path;
 use std::{fs, io};
 
@@ -44,9 +45,20 @@ impl ProcessStat {
 
 /// Reads the size in a line such as `VmRSS: 12 kB`, in bytes.
 pub fn read_size(file: impl AsRef<Path>, label: &str) -> Option<u64> {
-    let text = fs::read_to_string(file).ok()?;
-    let size = text.lines().find_map(|line| line.strip_prefix(label))?;
-    Some(size.strip_suffix("kB")?.trim().parse::<u64>().ok()? << 10)
+    read_sizes(file, [label]).map(|[bytes]| bytes)
+}
+
+/// Like [`read_size`], for several lines of one file.
+pub fn read_sizes<const N: usize>(file: impl AsRef<Path>, labels: [&str; N]) -> Option<[u64; N]> {
+    // These files report a length of 0, so an empty buffer would grow in many small reads.
+    let mut text = String::with_capacity(4 << 10);
+    fs::File::open(file).ok()?.read_to_string(&mut text).ok()?;
+    let mut sizes = [0; N];
+    for (label, bytes) in labels.into_iter().zip(&mut sizes) {
+        let (size, _) = text.split_once(label)?.1.split_once("kB")?;
+        *bytes = size.trim().parse::<u64>().ok()? << 10;
+    }
+    Some(sizes)
 }
 
 #[cfg(test)]
