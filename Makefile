@@ -212,7 +212,7 @@ bench budgets measure: PROFILE = $(if $(filter --document,$(ARGS)),dist,tune)
 
 bench: bootstrap
 	$(BUILD_PROGRAM)
-	@python3 -B bench --binary "$(PROGRAM)" $(ENGINE_ARGS) $(ARGS)
+	@python3 -B bench --binary "$(PROGRAM)" $(ARGS)
 
 # `-p moim` selects the features of `full`, so that `make bench` reuses the compiled crates. The server is not built.
 budgets: bootstrap

@@ -1,8 +1,28 @@
 """What servers use: CPU time, resident memory, disk."""
 import os
+import time
+
+from servers import Server
 
 HERTZ = os.sysconf("SC_CLK_TCK")
 PAGE = os.sysconf("SC_PAGE_SIZE")
+# A store is quiet when it has used less than this part of a core for one interval.
+QUIET_PART, QUIET_INTERVAL_S, QUIET_INTERVALS_MAX = 0.2, 0.05, 100
+# The owners of a group finish its last vote within this time after the write.
+LAST_VOTE_S = 0.25
+
+
+def cpu_s(server: Server) -> float:
+    """Reads the CPU clocks of the store's processes, which are finer than the ticks in /proc."""
+    return sum(time.clock_gettime(~pid << 3 | 2) for pid in server.pids())
+
+
+def await_quiet(server: Server) -> None:
+    for _ in range(QUIET_INTERVALS_MAX):
+        before = cpu_s(server)
+        time.sleep(QUIET_INTERVAL_S)
+        if cpu_s(server) - before < QUIET_PART * QUIET_INTERVAL_S:
+            return
 
 
 def cpu_us(pids):

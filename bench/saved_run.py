@@ -1,4 +1,4 @@
-"""The flags and the result file that the benchmarks of failures, of two regions and of YCSB have in common."""
+"""The flags and the result file that the benchmarks have in common."""
 import argparse
 import os
 import sys

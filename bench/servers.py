@@ -45,6 +45,12 @@ class Moim(Server):
         # More flags for `moim server`, and the HTTP address of each node.
         self.flags: list[str] = []
         self.https: list[str] = []
+        # The address of each node's cluster port.
+        self.clusters: list[str] = []
+
+    def flags_of(self, at: int) -> list[str]:
+        """The further flags of one node."""
+        return self.flags
 
     def start(self, processes):
         self.begin(processes)
@@ -56,10 +62,11 @@ class Moim(Server):
             found = ["--found", ",".join(peers)] if self.nodes > 1 else []
             self.children.append(processes.start(
                 [self.binary, "server", "--data", directory, "--listen-redis", redis, "--listen-cluster", cluster,
-                 "--listen-http", http, "--listen-peer", peer, *found, *self.flags],
+                 "--listen-http", http, "--listen-peer", peer, *found, *self.flags_of(at)],
                 directory + ".log", {f"MOIM_{name}": str(value) for name, value in self.settings.items()}))
             self.addresses.append(cluster if self.is_cluster else redis)
             self.https.append(http)
+            self.clusters.append(cluster)
         self.await_ready()
 
     def await_ready(self):

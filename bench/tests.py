@@ -1,20 +1,15 @@
 """python3 -B -m unittest discover -s bench -p tests.py"""
-import os, runpy, shutil, signal, subprocess, sys, tempfile, unittest
-from types import SimpleNamespace
+import os, signal, subprocess, sys, tempfile, unittest
 from unittest import mock
 
-import costs, document, saved_run, servers
+import document, saved_run, servers
+from commands.tests import CommandRows
 from failures.tests import FailureAccounting
 from regions.tests import RegionAccounting
-from processes import Processes, Trouble
+from processes import Processes
 from results import Results
 
 HERE = os.path.dirname(os.path.abspath(__file__))
-
-
-def options(**changed):
-    given = {"binary": "moim", "engine": "lsm", "keys": 1000, "connections": 48, "without": []}
-    return SimpleNamespace(**{**given, **changed})
 
 
 def measured(directory, costs):
@@ -32,16 +27,6 @@ class Tests(unittest.TestCase):
         self.addCleanup(holder.cleanup)
         self.directory = holder.name
 
-    def test_other_settings_are_other_results(self):
-        main = runpy.run_path(os.path.join(HERE, "__main__.py"), run_name="bench")
-        binary = os.path.join(self.directory, "moim")
-        with open(binary, "w"):
-            pass
-        settings = [[], ["--rounds", "5"], ["--without", "valkey"], ["--without", "valkey,leases"], ["--directory", "/a"],
-                    ["--directory", "/b"], ["--keys", "7"]]
-        paths = [main["results_of"](main["parse"](["--binary", binary, *words])).path for words in settings]
-        self.assertEqual(len(set(paths)), len(settings), paths)
-
     def test_a_torn_line_is_measured_again(self):
         results = measured(self.directory, {"redis": 10.0})
         with open(results.path, "a") as out:
@@ -56,7 +41,7 @@ class Tests(unittest.TestCase):
         self.assertEqual(text, "Measured with `make bench`.\nDate: today. Memory: 1 GiB.\n")
 
     def test_the_document_keeps_what_people_wrote(self):
-        path, markers = os.path.join(self.directory, "performance.md"), costs.MARKERS
+        path, markers = os.path.join(self.directory, "performance.md"), ("<!-- begin -->", "<!-- end -->")
         with open(path, "w") as page:
             page.write(f"# Ours\n\n{markers[0]}\nold\n{markers[1]}\n\nafter\n")
         for _ in range(2):
@@ -65,7 +50,7 @@ class Tests(unittest.TestCase):
             self.assertEqual(page.read(), f"# Ours\n\n{markers[0]}\n\nnew\n{markers[1]}\n\nafter\n")
 
     def test_each_page_has_the_markers_of_its_tables(self) -> None:
-        pages = {saved_run.PAGE: ["failures", "regions", "ycsb", "ycsb-large", "costs"],
+        pages = {saved_run.PAGE: ["failures", "regions", "ycsb", "ycsb-large", "commands"],
                  saved_run.BENCHMARKS_PAGE: ["libraries", "sessions", "planner", "mix", "availability"]}
         for path, names in pages.items():
             with open(path) as page:
@@ -102,35 +87,6 @@ class Tests(unittest.TestCase):
                 child.terminate = mock.Mock(side_effect=KeyboardInterrupt)
         self.assertIsNotNone(child.poll())
         self.assertFalse(os.path.exists(processes.directory))
-
-    def test_a_ratio_of_costs_follows_from_its_row_and_a_missing_store_has_no_figure(self):
-        rounds = {costs.MOIM: [10, 40, 90], costs.VALKEY: [5, 10, 45]}
-        runs = {"GET, pipelined": {store: [costs.Run(cpu_us, 1) for cpu_us in each] for store, each in rounds.items()}}
-        row = [cell.strip() for cell in costs.cpu_table(runs).splitlines()[2].split("|")[2:-1]]
-        self.assertEqual(row, ["40.0", "–", "10.0", "–", "4.00", "–", "–"])
-
-    def test_costs_resume_at_the_interrupted_load(self):
-        given = options(directory=self.directory, binary=sys.executable, rounds=1, seconds=1, document=False)
-        runs, path = {costs.MOIM: [costs.Run(12.5, 1)]}, os.path.join(self.directory, "costs.jsonl")
-        replaced = {"provide": mock.Mock(), "provide_npm_packages": mock.Mock(), "fill": lambda *_: {"a counter": 777},
-                    "servers_of": lambda _: [mock.Mock(label=costs.MOIM, programs={})], "run_jobs": lambda *_: runs,
-                    "run_load": mock.Mock(side_effect=[runs, InterruptedError, *[runs] * (len(costs.LOADS) - 1)])}
-        with mock.patch.multiple(costs, **replaced), mock.patch("sys.stderr"):
-            self.assertRaises(InterruptedError, costs.measure, given, "make bench", "page", Results(path))
-            text = costs.measure(given, "make bench", "page", Results(path))
-            given.document = True
-            page = shutil.copy(os.path.join(HERE, "../docs/performance.md"), self.directory)
-            costs.measure(given, "make bench", page, Results(path))
-        with open(page) as written:
-            self.assertIn(" 777 |", written.read())
-        self.assertEqual(text.count(" 12.5 |"), len(costs.LOADS) + 1)
-        self.assertIn(" 777 |", text)
-
-    def test_a_stuck_load_ends_with_an_error(self):
-        def send(timeout_s):
-            raise subprocess.TimeoutExpired("client", timeout_s)
-        with self.assertRaisesRegex(Trouble, "Kvrocks did not finish a load within 65 s"):
-            costs.timed_without_stall(servers.Server("kvrocks", costs.KVROCKS), send, True, 1)
 
     def test_a_connection_that_closes_without_a_reply_is_an_error(self):
         with mock.patch("socket.create_connection") as connect:

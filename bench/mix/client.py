@@ -7,7 +7,6 @@ import socket
 import time
 from collections.abc import Callable
 
-import costs
 from alternatives import Kvrocks
 from processes import Trouble
 from servers import Moim, Server
@@ -21,6 +20,8 @@ WAIT_REPLY_BYTES_MAX = 200
 STALLED_S = 0.01
 # A few of its `WAIT`s never return.
 STUCK_S = 3
+# A load is repeated at most this often because of that.
+STALLED_RUNS_MAX = 10
 # Errors, and the replies for a missing session.
 FAILURES = b"-", b"$-1", b"*0"
 
@@ -107,7 +108,7 @@ class Client:
 
 
 def repeat_if_stuck[Result](run: Callable[[], Result]) -> Result:
-    for _ in range(costs.STALLED_RUNS_MAX):
+    for _ in range(STALLED_RUNS_MAX):
         with contextlib.suppress(Stuck):
             return run()
     return run()

@@ -12,9 +12,9 @@ import sys
 import tempfile
 from functools import partial
 
-import costs
 import document
 import machine
+import meter
 import report
 import saved_run
 import volumes
@@ -86,7 +86,7 @@ def run_part(name: str, part: loads.Part, options: argparse.Namespace, results: 
             server.start(processes)
             for load in part.fills:
                 client.repeat_if_stuck(partial(client.send, server, load.requests(), connections=load.connections))
-            costs.await_quiet(server)
+            meter.await_quiet(server)
         for test in missing:
             print(f"bench: {name}: {test}", file=sys.stderr)
             load = part.loads[test]

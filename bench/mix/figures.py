@@ -6,7 +6,6 @@ import subprocess
 import time
 from collections.abc import Iterator
 
-import costs
 import meter
 from processes import Trouble
 from servers import Moim, Server, fetch
@@ -56,11 +55,11 @@ def measure(server: Server, load: Load, requests: list[client.Request], counts_c
     totals: dict[str, float] = {}
     before = counters(server)
     with counting_calls(server, totals) if counts_calls else contextlib.nullcontext():
-        cpu_s = costs.cpu_s(server)
+        cpu_s = meter.cpu_s(server)
         waits_s = client.send(server, requests, load.rate, load.connections)
-        time.sleep(costs.LAST_VOTE_S)
-        costs.await_quiet(server)
-        totals["cpu_us"] = 1e6 * (costs.cpu_s(server) - cpu_s)
+        time.sleep(meter.LAST_VOTE_S)
+        meter.await_quiet(server)
+        totals["cpu_us"] = 1e6 * (meter.cpu_s(server) - cpu_s)
     totals |= {name: count - before[name] for name, count in counters(server).items()}
     figures = per_request(totals, requests)
     if math.isfinite(load.rate):

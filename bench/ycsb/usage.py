@@ -2,7 +2,6 @@
 import time
 from collections.abc import Callable
 
-import costs
 import meter
 from servers import Server
 
@@ -15,7 +14,7 @@ AFTER_WORKLOAD_S_MAX = 3
 
 def counters(store: Server) -> dict[str, float]:
     compiler_s = sum(jvm.compilers(store.pids()).values())
-    return {"cpu_s": costs.cpu_s(store) - compiler_s, "compiler_s": compiler_s,
+    return {"cpu_s": meter.cpu_s(store) - compiler_s, "compiler_s": compiler_s,
             "read_bytes": meter.transferred_bytes(store.pids())[0]}
 
 
