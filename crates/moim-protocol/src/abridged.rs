@@ -22,7 +22,6 @@ use moim_storage::splice;
 use smallvec::SmallVec;
 
 use crate::stored::StoredObject;
-use crate::stored_vote::split_string;
 
 /// Searching many short elements costs more than sending them. The shortest object that is abridged
 /// may have this many.
@@ -42,6 +41,13 @@ fn values(object: &StoredObject, element_bytes_min: usize) -> Option<SmallVec<Ra
     }
 }
 
+/// Returns the value of a string.
+fn string_in(object: &StoredObject) -> Option<&[u8]> {
+    let Header::Lww(version) = &object.header else { return None };
+    version.value()?;
+    Some(&object.encoded[version.header_bytes()..])
+}
+
 /// Omits the values that `base` has at the same position. Returns `None` unless that saves more
 /// than half of `bytes_min`.
 pub fn abridge(object: &StoredObject, base: &StoredObject, bytes_min: usize) -> Option<Bytes> {
@@ -54,7 +60,7 @@ pub fn abridge(object: &StoredObject, base: &StoredObject, bytes_min: usize) -> 
 
 /// Omits the bytes that a changed string shares with `base`. Returns `None` unless they are most of its value.
 pub fn abridge_changed(object: &StoredObject, base: &StoredObject) -> Option<Bytes> {
-    let ((_, new), (_, old)) = split_string(&object.encoded).zip(split_string(&base.encoded))?;
+    let (new, old) = string_in(object).zip(string_in(base))?;
     let splice = splice::between(old, &object.encoded, object.encoded.len() - new.len())?;
     Some([&fingerprint(&object.encoded).to_be_bytes()[..], &[0], &splice].concat().into())
 }
@@ -101,7 +107,7 @@ pub fn restore(abridged: &Bytes, base: &StoredObject, verifies: bool) -> Option<
     let checksum = reader.u64("checksum").ok()?;
     let count = reader.count("number of values", held.len()).ok()?;
     let whole = if count == 0 {
-        splice::apply(&reader.rest(), split_string(&base.encoded)?.1)?
+        splice::apply(&reader.rest(), string_in(base)?)?
     } else {
         let mut whole = Vec::with_capacity(abridged.len() + base.encoded.len());
         for value in held.into_iter().take(count) {
