@@ -50,6 +50,26 @@ fn the_default_limits_allow_a_loop_over_due_jobs_and_a_value_of_5_mb() -> Result
     Ok(())
 }
 
+#[test]
+#[ignore = "long"]
+fn a_large_read_beside_a_writer_does_not_lock_all_its_keys() -> Result<()> {
+    let cluster = Cluster::start_with(5, Server::long_timeouts)?;
+    let (mut reader, mut writer) = (cluster.redis(1)?, cluster.redis(2)?);
+    let keys: Vec<_> = (0..5_000).map(|number| format!("key:{number}")).collect();
+    let read: Vec<_> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    let reply = thread::scope(|scope| {
+        let reading = scope.spawn(|| reader.call(&read));
+        for key in keys.iter().cycle().take_while(|_| !reading.is_finished()) {
+            writer.expect(&["SET", key, "1"])?;
+        }
+        anyhow::Ok(reading.join().expect("the reader does not panic")?)
+    })?;
+    ensure!(matches!(reply.error_code(), None | Some("TRYAGAIN")), "{reply}");
+    let locks = cluster.metric(1, "moim_routes_total{route=\"locks\",reason=\"conflict\"}")?;
+    ensure!(locks < 1.0, "the read has locked its keys");
+    Ok(())
+}
+
 /// Runs `write` several times. After its first run, another client must always find the same value in all `keys`.
 fn check_isolation(
     cluster: &Cluster,
