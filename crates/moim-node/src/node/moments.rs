@@ -86,6 +86,30 @@ struct Claim {
 }
 
 impl Claim {
+    fn new(
+        (router, id): (NodeId, u64),
+        via: NodeId,
+        (namespace, prefix): (NamespaceId, Bytes),
+        since: u64,
+        now_ms: u64,
+    ) -> Self {
+        Self {
+            id,
+            router,
+            via,
+            namespace,
+            prefix,
+            since,
+            until_mono_ms: now_ms + LEASE_MS,
+            reserved_mono_ms: 0,
+            is_exclusive: false,
+            turn: Grant::None,
+            hold: Grant::None,
+            awaits_switch: None,
+            question: None,
+        }
+    }
+
     fn is_holding(&self) -> bool {
         self.hold == Grant::Given && self.awaits_switch.is_none()
     }
@@ -360,23 +384,9 @@ impl Node {
                 if !log.prefixes.contains(&prefix) {
                     log.prefixes.push(prefix.clone());
                 }
-                let (since, until_mono_ms) = (log.next, now_ms + LEASE_MS);
+                let since = log.next;
                 claims.retain(|it| (it.router, it.id) != (router, id));
-                claims.push(Claim {
-                    id,
-                    router,
-                    via,
-                    namespace,
-                    prefix,
-                    since,
-                    until_mono_ms,
-                    reserved_mono_ms: 0,
-                    is_exclusive: false,
-                    turn: Grant::None,
-                    hold: Grant::None,
-                    awaits_switch: None,
-                    question: None,
-                });
+                claims.push(Claim::new((router, id), via, (namespace, prefix), since, now_ms));
                 // Listings read the disk, so it must have all changes before the first recorded one.
                 let start = Answer::Changes { keys: Vec::new(), until: since, is_settled };
                 state.store.key_changes.wall_ms = state.now.wall_ms;
