@@ -348,26 +348,28 @@ fn beside(
     })
 }
 
-fn number(client: &mut Connection, key: &str) -> Result<i64> {
-    Ok(client.expect(&["GET", key])?.text().map_or(Ok(0), |it| it.parse())?)
+fn number(client: &mut Connection, read: &[&str]) -> Result<i64> {
+    Ok(client.expect(read)?.text().map_or(Ok(0), |it| it.parse())?)
 }
 
 /// Each lease is created after the one before it has expired.
-fn list_beside_expiring_leases(cluster: &Cluster) -> Result<()> {
+#[test]
+#[ignore = "long"]
+fn keys_lists_no_expired_key_beside_its_successor() -> Result<()> {
+    let cluster = &Cluster::start_with(3, Server::long_timeouts)?;
     let mut clients = Clients::connect(cluster, &[1, 2], "7")?;
     let [lister, holder, ..] = &mut clients.0[..] else { bail!("too few clients") };
-    fill(holder, 3_000)?;
+    fill(holder, 20_000)?;
     let mut lease = 0;
     let renew = || {
         if holder.expect(&["EXISTS", &format!("lease:{lease}")])? == Reply::Integer(0) {
             lease += 1;
-            thread::sleep(Duration::from_millis(5));
-            holder.expect(&["SET", &format!("lease:{lease}"), "1", "PX", "15"])?;
+            holder.expect(&["SET", &format!("lease:{lease}"), "1", "PX", "150"])?;
         }
         Ok(())
     };
     beside(renew, || {
-        (0..20).try_for_each(|_| {
+        (0..40).try_for_each(|_| {
             let listed = lister.expect(&["KEYS", "lease:*"])?;
             ensure!(items(&listed)?.len() <= 1, "{listed}");
             Ok(())
@@ -376,31 +378,41 @@ fn list_beside_expiring_leases(cluster: &Cluster) -> Result<()> {
 }
 
 /// A copy that arrives after a read of its target must have every earlier write of its source.
-fn copy_beside_a_writer(cluster: &Cluster) -> Result<()> {
+#[test]
+#[ignore = "long"]
+fn a_copy_to_another_database_takes_effect_at_one_moment() -> Result<()> {
+    let cluster = &Cluster::start_with(3, Server::long_timeouts)?;
     let (mut sources, mut targets) =
         (Clients::connect(cluster, &[1, 2], "8")?, Clients::connect(cluster, &[2], "9")?);
     let [copier, writer, ..] = &mut sources.0[..] else { bail!("too few clients") };
+    // A larger value takes longer from its read to its write.
+    let fields: Vec<_> = (0..6_000).map(|number| number.to_string()).collect();
+    let words = ["HSET", "hash"].into_iter().chain(fields.iter().map(String::as_str));
+    writer.expect(&words.collect::<Vec<_>>())?;
     let (mut written, mut copied) = (0, 0);
     let write_and_read = || {
-        writer.expect(&["SET", "version", &(written + 1).to_string()])?;
-        let found = number(&mut targets.0[0], "version")?;
+        writer.expect(&["HSET", "hash", "version", &(written + 1).to_string()])?;
+        let found = number(&mut targets.0[0], &["HGET", "hash", "version"])?;
         ensure!(found == copied || found >= written, "{found} has arrived after {written}");
         (written, copied) = (written + 1, found);
         Ok(())
     };
-    let copy = ["COPY", "version", "version", "DB", "9", "REPLACE"];
+    let copy = ["COPY", "hash", "hash", "DB", "9", "REPLACE"];
     beside(write_and_read, || (0..40).try_for_each(|_| copier.expect(&copy).map(drop)))
 }
 
 /// Only database 10 has a writer, so database 11 must not change between two swaps.
-fn swap_beside_a_pipeline(cluster: &Cluster) -> Result<()> {
+#[test]
+#[ignore = "long"]
+fn a_pipeline_follows_a_swap_of_its_database() -> Result<()> {
+    let cluster = &Cluster::start_with(3, Server::long_timeouts)?;
     let (mut writers, mut swappers) =
         (Clients::connect(cluster, &[2], "10")?, Clients::connect(cluster, &[1], "11")?);
     let (writer, swapper) = (&mut writers.0[0], &mut swappers.0[0]);
     let script = "return redis.call('INCRBY', KEYS[1], 1 + #redis.call('KEYS', '*'))";
-    let pipeline = [command(&["EVAL", script, "1", "count"]), command(&["INCR", "count"])].concat();
+    let pipeline = command(&["EVAL", script, "1", "count"]);
     let write = || {
-        writer.send(&pipeline.repeat(10))?;
+        writer.send(&pipeline.repeat(20))?;
         (0..20).try_for_each(|_| {
             let reply = writer.receive()?;
             ensure!(reply.error().is_none(), "{reply}");
@@ -410,22 +422,16 @@ fn swap_beside_a_pipeline(cluster: &Cluster) -> Result<()> {
     beside(write, || {
         (0..6).try_for_each(|_| {
             swapper.expect(&["SWAPDB", "10", "11"])?;
-            let first = number(swapper, "count")?;
+            let first = number(swapper, &["GET", "count"])?;
             (0..20).try_for_each(|_| {
-                ensure!(number(swapper, "count")? == first, "the count has changed from {first}");
+                ensure!(
+                    number(swapper, &["GET", "count"])? == first,
+                    "the count has changed from {first}"
+                );
                 Ok(())
             })
         })
     })
-}
-
-#[test]
-#[ignore = "long"]
-fn commands_of_several_requests_take_effect_at_one_moment() -> Result<()> {
-    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
-    list_beside_expiring_leases(&cluster)?;
-    copy_beside_a_writer(&cluster)?;
-    swap_beside_a_pipeline(&cluster)
 }
 
 fn check_moments(count: u16, presets: &[&str], rounds: usize, keys: usize) -> Result<()> {
