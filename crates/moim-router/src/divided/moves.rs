@@ -168,7 +168,7 @@ impl Move {
         let current = || named.map(|it| connection.current(it));
         for _ in 0..REPLACEMENTS_MAX {
             [self.from.namespace, self.to.namespace] = current();
-            let mut holds = self.hold(connection).await?;
+            let Some(mut holds) = self.hold(connection).await? else { continue };
             if [self.from.namespace, self.to.namespace] != current() {
                 continue;
             }
@@ -188,7 +188,8 @@ impl Move {
     }
 
     /// Holds the namespaces that have moments. It takes them in the order of their origins, as `SWAPDB` does, which prevents a deadlock.
-    async fn hold(&self, connection: &Connection) -> Result<Vec<Moment>, Reply> {
+    /// Returns `None` if a swap has changed an origin meanwhile, because the next hold could then wait for the previous one.
+    async fn hold(&self, connection: &Connection) -> Result<Option<Vec<Moment>>, Reply> {
         let mut walks = BTreeMap::new();
         for request in [&self.from, &self.to] {
             let mut walk = Walk::everywhere(&connection.router, request.clone())?;
@@ -198,13 +199,16 @@ impl Move {
             walks.extend(walk.origin_with_moments().map(|origin| (origin, walk)));
         }
         let mut holds = Vec::new();
-        for walk in walks.values() {
+        for (&origin, walk) in &walks {
+            if walk.origin_with_moments() != Some(origin) {
+                return Ok(None);
+            }
             if let Some(mut moment) = Moment::begin(walk, &walk.template.key).await? {
                 moment.hold_settled(&mut [], true).await?;
                 holds.push(moment);
             }
         }
-        Ok(holds)
+        Ok(Some(holds))
     }
 
     /// Like [`Self::write`]. Returns `None` without a change if a hold could not be reserved.
