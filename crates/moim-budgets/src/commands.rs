@@ -144,6 +144,20 @@ pub(crate) fn get_session(inputs: &Inputs<'_>) -> Vec<Command> {
     one!("get {key}", "{value}")
 }
 
+/// Three of 16 requests are a `SET`, and the others a `GET`.
+pub(crate) fn few_writes(inputs: &Inputs<'_>) -> Vec<Command> {
+    if inputs.number % 16 % 5 == 3 { set(inputs) } else { get(inputs) }
+}
+
+/// Of five requests, two read a session, two refresh one, and one saves one.
+pub(crate) fn session_mix(inputs: &Inputs<'_>) -> Vec<Command> {
+    match inputs.number % 5 {
+        0 | 2 => get_session(inputs),
+        1 | 3 => expire_session(inputs),
+        _ => set_session(inputs),
+    }
+}
+
 pub(crate) fn expire_session(inputs: &Inputs<'_>) -> Vec<Command> {
     let key = inputs.key();
     one!("expire {key} 1800", ":1")

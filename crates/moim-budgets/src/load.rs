@@ -15,6 +15,8 @@ const PROFILED_ELEMENTS_MAX: u64 = 100_000;
 pub(crate) enum Entry {
     /// Each node in turn.
     Any,
+    /// Always the same node.
+    First,
     /// The leader of the request's first key.
     Leader,
     /// Another owner of that key.

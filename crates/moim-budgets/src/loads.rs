@@ -25,6 +25,10 @@ const MSET: Load = Load::new("mset", mset).checked_by(mget).keys(1_000).idle().r
 const INCR: Load = Load::new("incr", incr);
 const MULTI: Load = Load::new("multi", multi).keys(2).idle();
 const INCR_PIPELINE: Load = INCR.pipelined().alone().requests(192);
+const GET_PIPELINE: Load = Load { clients: 3, ..GET.pipelined().requests(192) };
+const SET_PIPELINE: Load = Load { entry: Entry::First, ..SET.pipelined().alone().requests(192) };
+const FEW_WRITES: Load = Load { request: few_writes, ..GET_PIPELINE };
+const SESSION_PIPELINE: Load = Load { request: session_mix, ..GET_PIPELINE.after(set_session) };
 const MIXED_PIPELINE: Load =
     Load::new("mixed-pipeline", mixed).keys(3).pipelined().alone().requests(96);
 const HOT_PIPELINES: Load = Load {
@@ -42,6 +46,9 @@ const fn named(name: &'static str, load: Load) -> Load {
 
 /// The refresh of a session should log no more than its `SET`.
 const REFRESH_LOG: (Count, f64) = (LoggedBytes, 2_183.0 * REPLICAS);
+
+/// Three of 16 requests write.
+const FEW_SYNCS: (Count, f64) = (Syncs, REPLICAS * 3.0 / 16.0);
 
 /// A write of a hash should log its fields once.
 const HASH_LOG: (Count, f64) = (LoggedBytes, 2_900.0 * REPLICAS);
@@ -193,6 +200,27 @@ pub(crate) const LOADS: &[Load] = &[
     MIXED_PIPELINE,
     named("mixed-pipeline-unordered", MIXED_PIPELINE.unordered()),
     named("mixed-pipeline-six-nodes", MIXED_PIPELINE.cluster(6, 1)),
+    // A read of unchanged keys takes one round trip.
+    named("get-pipeline-unordered", GET.pipelined().unordered()),
+    named("get-pipeline-five-nodes", GET_PIPELINE.cluster(5, 1)).aims(&[(RoundTrips, 1.0)]),
+    named("get-pipeline-five-unordered", GET_PIPELINE.cluster(5, 1).unordered()),
+    named("get-pipeline-nine-nodes", GET_PIPELINE.cluster(9, 1)).aims(&[(RoundTrips, 1.0)]),
+    named("get-pipeline-nine-unordered", GET_PIPELINE.cluster(9, 1).unordered()),
+    // Up to five writes have the syncs of lone commands.
+    named("few-writes", FEW_WRITES),
+    named("few-writes-unordered", FEW_WRITES.unordered()),
+    named("few-writes-five-nodes", FEW_WRITES.cluster(5, 1)).aims(&[FEW_SYNCS]),
+    named("few-writes-five-unordered", FEW_WRITES.cluster(5, 1).unordered()),
+    named("few-writes-nine-nodes", FEW_WRITES.cluster(9, 1)).aims(&[FEW_SYNCS]),
+    named("set-pipeline-unordered", SET.pipelined().unordered()),
+    named("set-pipeline-five-nodes", SET_PIPELINE.cluster(5, 1)),
+    named("set-pipeline-five-unordered", SET_PIPELINE.cluster(5, 1).unordered()),
+    named("set-pipeline-nine-nodes", SET_PIPELINE.cluster(9, 1)),
+    named("session-pipeline", SESSION_PIPELINE),
+    named("session-pipeline-unordered", SESSION_PIPELINE.unordered()),
+    named("session-pipeline-five-nodes", SESSION_PIPELINE.cluster(5, 1)),
+    named("session-pipeline-nine-nodes", SESSION_PIPELINE.cluster(9, 1)),
+    named("session-pipeline-nine-unordered", SESSION_PIPELINE.cluster(9, 1).unordered()),
     named("hot-pipelines-one-node", HOT_PIPELINES.cluster(1, 1)),
     named("hot-pipelines-shards", HOT_PIPELINES.cluster(1, 4)),
     named("hot-pipelines-six-nodes", HOT_PIPELINES),

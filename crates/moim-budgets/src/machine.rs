@@ -18,7 +18,7 @@ use crate::link::Link;
 
 /// The settings of a server with 1 GiB of memory.
 const ROUTER_SETTINGS: Settings = Settings {
-    pipeline_order: PipelineOrder::Update,
+    pipeline_order: PipelineOrder::Full,
     query_bytes_max: 64 << 20,
     output_bytes_max: 64 << 20,
     buffers_bytes_max: 64 << 20,

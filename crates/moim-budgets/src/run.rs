@@ -55,6 +55,10 @@ pub(crate) fn run(load: &Load, instrument: impl Fn(bool) -> Result<()>) -> Resul
         unmeasured(&mut cluster, &filling, fill, 1).context("the fill failed")?;
     }
     unmeasured(&mut cluster, load, load.request, 1).context("the warm-up failed")?;
+    // The first reads only ask for a lease.
+    if (load.policy)(Namespace::new("0")).read_leases {
+        unmeasured(&mut cluster, load, load.request, 1).context("the warm-up failed")?;
+    }
 
     let pass = Pass::prepare(&mut cluster, load, &keys, load.request, 2);
     let before = cluster.stats();
@@ -139,6 +143,7 @@ fn choose_keys(load: &Load, cluster: &Cluster) -> Vec<String> {
 fn entry_node(entry: Entry, cluster: &Cluster, turn: usize, key: &str) -> usize {
     match entry {
         Entry::Any => turn % cluster.nodes(),
+        Entry::First => 0,
         Entry::Leader => cluster.owners(key)[0],
         Entry::Follower => cluster.owners(key)[1],
     }

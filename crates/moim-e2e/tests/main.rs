@@ -67,6 +67,7 @@ mod operations;
 mod oversized;
 mod partial_faults;
 mod paused_server;
+mod pipeline_order;
 mod placement;
 mod plain_writes;
 mod presets;

@@ -137,7 +137,7 @@ fn a_server_with_other_settings_is_named() -> Result<()> {
     for (setting, value, finding) in [
         ("node.durability", "os", "warning settings 3"),
         ("node.engine", "memory", "warning settings 3"),
-        ("node.pipeline_order", "full", "note settings 3"),
+        ("node.pipeline_order", "slot", "note settings 3"),
     ] {
         let cluster = Cluster::new(3)?;
         cluster.configure(3, |server| server.set(setting, value));

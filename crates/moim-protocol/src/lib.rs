@@ -15,6 +15,7 @@
 //! | `recovery` | forced recovery, and the hand-over by a removed node |
 //! | `consensus` | the messages and log entries of consistent groups |
 //! | `lease` | read leases |
+//! | `copies` | the messages of joint reads |
 //! | `digests` | the messages of batched reads and snapshot reads |
 //! | `pubsub` | channels and subscriptions |
 //! | `tracking` | changed keys, for client-side caching |
@@ -59,6 +60,7 @@ pub mod api;
 pub mod boot;
 pub mod consensus;
 pub mod consistent;
+pub mod copies;
 pub mod cut;
 pub mod digests;
 mod disk;

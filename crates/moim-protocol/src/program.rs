@@ -22,6 +22,9 @@ pub const GROUP_BYTES_MAX: usize = 8 << 20;
 /// An `MSET`, `DEL` or `UNLINK` on more slots than this is a *bulk command*.
 pub const BULK_SLOTS: usize = 1_024;
 
+/// A pipeline across slots with at most this many programs returns to the router if it would have to lock its slots.
+pub const SHORT_PIPELINE_MAX: usize = 32;
+
 /// The size of commands.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Size {

@@ -43,8 +43,8 @@ pub enum Action {
     /// node, unless they take more than [`COPIED_BYTES_MAX`](crate::found::COPIED_BYTES_MAX).
     Fetch,
     /// Tries to do a [`Self::Get`] of each of these keys in one snapshot read. The first is the request's key. Returns
-    /// [`Outcome::Strings`](crate::outcome::Outcome::Strings).
-    GetEach(OwnedArguments),
+    /// [`Outcome::Strings`](crate::outcome::Outcome::Strings). The flag asks for the values of one moment.
+    GetEach(OwnedArguments, bool),
     /// Asks how long ago a client last read the key. Returns [`Outcome::Idle`](crate::outcome::Outcome::Idle).
     Idle,
     /// Writes a value unconditionally. In a `siblings` namespace, it replaces only the versions

@@ -289,6 +289,10 @@ rules! {
     KeepRecord "wide-keep-record",
     /// A step without locks reads its keys again before it replies.
     ReadTwice "wide-read-twice",
+    /// It leaves out that round only if no copy was written or loaded after the last report of its replica.
+    OldCopies "wide-old-copies",
+    /// No lock, latch or vote may have ended after that report either.
+    OldEra "wide-old-era",
     /// The requests of a fenced wide step do nothing without a majority.
     Majority "wide-majority",
     /// A sloppy namespace stops waiting for a lock whose home is on the other side of a split.
@@ -550,8 +554,8 @@ rules! {
     ShortestPage "guard-shortest-page",
     /// A replica that applies a prefix still sends the matching tombstones.
     PrefixTombstones "guard-prefix-tombstones",
-    /// An update keeps its order with all other commands of its connection.
-    OrderedUpdates "guard-ordered-updates",
+    /// A command keeps its order with all other commands of its connection.
+    OrderedCommands "guard-ordered-commands",
     /// A pipeline lets blocked clients pop before it removes the elements that it has pushed.
     WaitersFirst "guard-waiters-first",
     /// A lap of the journal rewrites the rows of all cells and sizes before the previous lap is overwritten.

@@ -139,7 +139,7 @@ impl Default for RespSettings {
             output_bytes_max: 64 << 20,
             buffers_bytes_max: 1 << 30,
             pipeline_max: 1_000,
-            pipeline_order: PipelineOrder::Update,
+            pipeline_order: PipelineOrder::Full,
             in_progress_bytes_max: 8 << 20,
             long_timeout_ms: 10_000,
             transaction_bytes_max: 64 << 20,

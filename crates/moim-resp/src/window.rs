@@ -51,10 +51,14 @@ impl Window {
         self.size
     }
 
-    /// Whether another command may start. Commands that share a wide step always get the window of a new connection. A smaller
-    /// window would give each of them a sync of its own, which would make a busy server much busier.
-    pub(crate) fn has_room(&self, in_progress: usize, share_step: impl FnOnce() -> bool) -> bool {
-        in_progress < self.size() || (in_progress < SIZE_FIRST && share_step())
+    /// Whether another command may start. `sharing_step` returns the number of commands that may always be in progress, because
+    /// they share a step. Shorter steps would make a busy cluster much busier.
+    pub(crate) fn has_room(
+        &self,
+        in_progress: usize,
+        sharing_step: impl FnOnce() -> usize,
+    ) -> bool {
+        in_progress < self.size() || in_progress < sharing_step()
     }
 
     /// Notes that this many commands are in progress.
@@ -132,11 +136,11 @@ mod tests {
     }
 
     #[test]
-    fn a_small_window_does_not_divide_a_short_run() {
+    fn a_small_window_does_not_divide_a_run() {
         let window = Window { size: SIZE_MIN, ..Window::default() };
-        assert!(!window.has_room(SIZE_MIN, || false));
-        assert!(window.has_room(SIZE_FIRST - 1, || true));
-        assert!(!window.has_room(SIZE_FIRST, || true));
+        assert!(!window.has_room(SIZE_MIN, || 0));
+        assert!(window.has_room(SIZE_FIRST - 1, || SIZE_FIRST));
+        assert!(!window.has_room(SIZE_FIRST, || SIZE_FIRST));
     }
 
     #[test]

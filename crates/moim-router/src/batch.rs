@@ -1,11 +1,12 @@
 //! Sends several jobs of a lane as one pipeline of programs, and handles its outcome.
 //!
-//! The node may run only the first programs of a batch. The others return to their lane.
+//! The node may run only the first programs of a batch. The others return to their lane. If it runs none, the
+//! first jobs go one by one.
 
 use std::time::Duration;
 
 use moim_protocol::api::{Action, Failure, Intent};
-use moim_protocol::program::Program;
+use moim_protocol::program::{Program, SHORT_PIPELINE_MAX};
 use moim_protocol::{Outcome, Request, pushes};
 
 use crate::dispatch::Queued;
@@ -24,7 +25,7 @@ const JOBS_MIN: usize = 16;
 
 impl Connection {
     /// Sends jobs with their programs.
-    pub(crate) fn send_batch(&self, lane: LaneId, batch: Vec<Queued>, programs: Vec<Program>) {
+    pub(crate) fn send_batch(&self, lane: LaneId, mut batch: Vec<Queued>, programs: Vec<Program>) {
         let first = &batch[0].job.request;
         let timeout_ms = batch.iter().filter_map(|queued| queued.job.request.timeout_ms).max();
         let action = Action::Pipeline(programs);
@@ -35,8 +36,14 @@ impl Connection {
             Outcome::Pipeline(outcomes) if (1..=batch.len()).contains(&outcomes.len()) => {
                 connection.conclude_batch(lane, batch, outcomes);
             }
+            Outcome::Pipeline(outcomes) if outcomes.is_empty() => {
+                let rest = batch.drain(batch.len().min(SHORT_PIPELINE_MAX)..);
+                connection.order.borrow_mut().put_back(lane, rest);
+                connection.batch_jobs_max.set(SHORT_PIPELINE_MAX);
+                connection.send_singly(lane, batch, None);
+            }
             Outcome::Failed(failure) if connection.has_several_slots(&batch) => {
-                connection.retry_separately(lane, batch, failure, sent);
+                connection.send_singly(lane, batch, Some((failure, sent)));
             }
             failed => {
                 let outcomes = vec![failed; batch.len()];
@@ -94,18 +101,22 @@ impl Connection {
         }));
     }
 
-    /// Sends the jobs of a failed batch one by one until its timeout, because the failure may concern only some keys.
-    fn retry_separately(&self, lane: LaneId, batch: Vec<Queued>, failure: Failure, sent: Duration) {
+    /// Sends the jobs of a batch one by one. If the batch has failed, that lasts only until its timeout. `failed` has the
+    /// failure, which may concern only some keys, and the time at which the batch was sent.
+    fn send_singly(&self, lane: LaneId, batch: Vec<Queued>, failed: Option<(Failure, Duration)>) {
         let connection = self.clone();
-        let deadline = sent + Duration::from_millis(self.router.settings.long_timeout_ms.into());
+        let timeout = Duration::from_millis(self.router.settings.long_timeout_ms.into());
         self.router.node.spawn_for_client(Box::pin(async move {
             for Queued { job, to } in batch {
-                let role = job.role;
-                let has_time = connection.router.node.uptime() < deadline;
-                let reply = if has_time && allows_retry(&failure, &job.request.action) {
-                    job.run(&connection).await
-                } else {
-                    connection.answer(&job.shape, Outcome::Failed(failure.clone()), lane.0)
+                let (role, now) = (job.role, connection.router.node.uptime());
+                let reply = match &failed {
+                    Some((failure, sent))
+                        if now >= *sent + timeout
+                            || !allows_retry(failure, &job.request.action) =>
+                    {
+                        connection.answer(&job.shape, Outcome::Failed(failure.clone()), lane.0)
+                    }
+                    _ => job.run(&connection).await,
                 };
                 connection.deliver(role, to, reply);
             }

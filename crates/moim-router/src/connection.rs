@@ -67,6 +67,8 @@ pub struct Routing {
     pub(crate) joint_reads: RefCell<JointReads>,
     /// The most jobs in the next batch of a run.
     pub(crate) batch_jobs_max: Cell<usize>,
+    /// See [`Connection::jobs_per_run`].
+    pub(crate) jobs_per_run: Cell<usize>,
     /// The approximate bytes of the commands and replies that a running task keeps.
     pub(crate) executing_bytes: Cell<usize>,
 }
@@ -83,6 +85,7 @@ impl Routing {
             gathered: RefCell::default(),
             joint_reads: RefCell::default(),
             batch_jobs_max: Cell::new(usize::MAX),
+            jobs_per_run: Cell::default(),
             executing_bytes: Cell::default(),
         }
     }

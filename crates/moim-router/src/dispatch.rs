@@ -258,15 +258,28 @@ impl Connection {
         if self.client.skips_own_writes() {
             self.request_authorship(&mut job);
         }
-        // The first read goes alone, because the node may answer it at once.
-        let is_read = matches!(
-            (&job.request.action, &to),
-            (Action::Get | Action::Peek, Destination::Command(_))
-        );
-        if needs_backlog && !(is_read && self.order.borrow().is_idle()) {
-            self.order.borrow_mut().backlog.push_back(Queued { job, to });
-        } else {
-            self.enter_lane(Queued { job, to });
+        let queued = Queued { job, to };
+        if !needs_backlog {
+            return self.enter_lane(queued);
+        }
+        if self.order.borrow().is_idle() {
+            // A server gives the long timeout even to the first command of a pipeline.
+            let Queued { job: Job { request, .. }, to } = &queued;
+            let is_lone = request.timeout_ms.is_none() && matches!(to, Destination::Command(_));
+            if is_lone && !request.action.is_serialised() {
+                return self.enter_lane(queued);
+            }
+            if let Some(reply) = self.answer_locally(None, &queued.job) {
+                return self.fill(queued.to, reply);
+            }
+        }
+        self.order.borrow_mut().backlog.push_back(queued);
+    }
+
+    pub(crate) fn fill(&self, to: Destination, reply: Reply) {
+        match to {
+            Destination::Command(number) => self.client.fill(number, reply),
+            Destination::Part(parts, at) => parts.fill(self, at, reply),
         }
     }
 
@@ -276,10 +289,7 @@ impl Connection {
         // A local read on an idle connection needs no lane.
         let lane = self.order.borrow().has_busy_lane().then(|| lane_of(&job));
         if let Some(reply) = self.answer_locally(lane, &job) {
-            return match to {
-                Destination::Command(number) => self.client.fill(number, reply),
-                Destination::Part(parts, at) => parts.fill(self, at, reply),
-            };
+            return self.fill(to, reply);
         }
         let LaneId(namespace, slot) = lane.unwrap_or_else(|| lane_of(&job));
         let mut order = self.order.borrow_mut();
@@ -311,6 +321,11 @@ impl Connection {
 
     /// Sends the jobs that have started since [`Self::gather`]. The client must call this before it waits.
     pub fn send_gathered(&self) {
+        self.send_gathered_jobs();
+        self.advance_backlog();
+    }
+
+    pub(crate) fn send_gathered_jobs(&self) {
         self.send_joint_reads();
         for (lane, first) in self.gathered.take().unwrap_or_default() {
             if self.order.borrow().first_waiting(lane).is_some_and(|next| next.job.is_program()) {
@@ -320,7 +335,6 @@ impl Connection {
                 self.send(lane, first);
             }
         }
-        self.advance_backlog();
     }
 
     pub(crate) fn send(&self, lane: LaneId, Queued { job, to }: Queued) {
@@ -456,6 +470,9 @@ impl Connection {
     }
 
     pub(crate) fn advance_lane(&self, lane: LaneId) {
+        if lane.1.is_none() && self.send_ordered_reads(lane) {
+            return;
+        }
         let next = self.order.borrow_mut().end(lane, |waiting| self.take_batch(lane, waiting));
         let Some((mut batch, programs)) = next else { return self.advance_backlog() };
         if batch.len() == 1 {

@@ -1,8 +1,8 @@
 //! Sends the plain `GET`s of a pipeline in one request, which the node answers with a snapshot read. A Memcached `get` of many keys
 //! is one such request too.
 //!
-//! Each read keeps its own lane, so the order of commands does not change. If the node declines the request, the reads are
-//! sent separately. After repeated failures, the connection tries less often.
+//! Unordered reads each keep their own lane. Ordered reads share the lane across slots, and ask for the values of one moment.
+//! If the node declines the request, the reads take their usual way. After repeated failures, the connection tries less often.
 
 use moim_commands::{Arguments, OwnedArguments, Reply, Value};
 use moim_core::quorum::Level;
@@ -15,13 +15,16 @@ use crate::answer::Shape;
 use crate::dispatch::Queued;
 use crate::node::WINDOW;
 use crate::order::LaneId;
-use crate::{Connection, Job, LocalFuture};
+use crate::{Connection, Job, LocalFuture, Role};
 
 /// Fewer reads are cheaper in the node's batch for all connections.
 const READS_MIN: usize = 4;
 
 /// One key that is being written fails the whole request, so a request has at most this many.
 const READS_MAX: usize = 32;
+
+/// The same for ordered reads, whose requests go one after the other.
+const ORDERED_READS_MAX: usize = 256;
 
 /// After this many failures in a row, the number of skipped attempts stops doubling.
 const FAILURES_MAX: u8 = 8;
@@ -93,14 +96,61 @@ impl Connection {
         {
             return self.send_separately(reads);
         }
-        let keys = OwnedArguments::gather(reads.iter().map(|(_, it)| &it.job.request.key[..]));
-        let first = &reads[0].1.job.request;
-        let mut request =
-            Request { key: first.key.clone(), action: Action::GetEach(keys), ..*first };
-        self.follow_replacements(&mut request);
+        let request = self.request_for(reads.iter().map(|(_, it)| it), false);
         let connection = self.clone();
         let reply = move |outcome| connection.conclude_joint_reads(reads, outcome);
         self.router.node.submit(request, Box::new(reply));
+    }
+
+    /// Sends the jobs that wait in the lane across slots, if they are ordered `GET`s. Returns whether it has sent any.
+    pub(crate) fn send_ordered_reads(&self, lane: LaneId) -> bool {
+        let mut order = self.order.borrow_mut();
+        let Some(waiting) = order.waiting(lane).filter(|it| it.len() > 1) else { return false };
+        let first = &waiting[0].job.request;
+        let fits = |Queued { job, .. }: &Queued| {
+            job.role == Role::Ordered
+                && matches!(job.request.action, Action::Get)
+                && job.shape.needs_only_string()
+                && are_alike(first, &job.request)
+        };
+        if !waiting.iter().all(fits)
+            || !self.router.node.record(|it| it.is_some_and(has_few_members))
+            || !self.has_one_group(first)
+            || self.skips_attempt()
+        {
+            return false;
+        }
+        let reads: Vec<_> = waiting.drain(..waiting.len().min(ORDERED_READS_MAX)).collect();
+        drop(order);
+        let (request, connection) = (self.request_for(reads.iter(), true), self.clone());
+        let reply = move |outcome| {
+            if let Some(values) = connection.strings_of(outcome, reads.len()) {
+                reads
+                    .into_iter()
+                    .zip(values)
+                    .for_each(|(read, it)| connection.deliver_string(read, it));
+            } else {
+                // The next attempt would have the same reads.
+                connection.joint_reads.borrow_mut().attempts_to_skip += 1;
+                connection.order.borrow_mut().put_back(lane, reads.into_iter());
+            }
+            connection.advance_lane(lane);
+        };
+        self.router.node.submit(request, Box::new(reply));
+        true
+    }
+
+    fn request_for<'job>(
+        &self,
+        reads: impl Iterator<Item = &'job Queued> + Clone,
+        at_one_moment: bool,
+    ) -> Request {
+        let first = &reads.clone().next().expect("there are reads").job.request;
+        let keys = OwnedArguments::gather(reads.map(|it| &it.job.request.key[..]));
+        let action = Action::GetEach(keys, at_one_moment);
+        let mut request = Request { key: first.key.clone(), action, ..*first };
+        self.follow_replacements(&mut request);
+        request
     }
 
     /// Returns a task's read of all keys of one command. The caller must read them separately if this or the read gives `None`.
@@ -114,7 +164,7 @@ impl Connection {
         {
             return None;
         }
-        let request = self.request(keys.get(0), Action::GetEach(OwnedArguments::copy(keys)));
+        let request = self.request(keys.get(0), Action::GetEach(OwnedArguments::copy(keys), false));
         if self.skips_attempt() || !self.has_one_group(&request) {
             return None;
         }
@@ -160,15 +210,19 @@ impl Connection {
             return self.send_separately(reads);
         };
         for ((lane, read), value) in reads.into_iter().zip(values) {
-            let reply = if let Shape::Custom(shape) = &read.job.shape {
-                shape.reply_to_string(value)
-            } else {
-                self.client.count_read(value.is_some());
-                Reply::value(value.map(|it| it.bytes))
-            };
-            self.deliver(read.job.role, read.to, reply);
+            self.deliver_string(read, value);
             self.advance_lane(lane);
         }
+    }
+
+    fn deliver_string(&self, read: Queued, value: Option<Value>) {
+        let reply = if let Shape::Custom(shape) = &read.job.shape {
+            shape.reply_to_string(value)
+        } else {
+            self.client.count_read(value.is_some());
+            Reply::value(value.map(|it| it.bytes))
+        };
+        self.deliver(read.job.role, read.to, reply);
     }
 
     fn send_separately(&self, reads: Reads) {

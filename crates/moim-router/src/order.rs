@@ -7,7 +7,7 @@
 //! **Programs across slots** share one more lane. They wait for earlier commands on the slots that they name, and later
 //! commands on those slots wait for them.
 //!
-//! **An ordered command** overtakes nothing, and nothing overtakes it. By default that is every update (see [`crate::runs`]).
+//! **An ordered command** overtakes nothing, and nothing overtakes it. On the plain port that is every command by default (see [`crate::runs`]).
 //!
 //! **Other commands in different slots** run in parallel, except where a lock depends on their order. No other kind of command
 //! overtakes one that may take a lock, and a command that may release a lock overtakes nothing of another kind. A script
@@ -209,6 +209,11 @@ impl<T> Order<T> {
     /// The first request that waits in a lane.
     pub(crate) fn first_waiting(&self, lane: LaneId) -> Option<&T> {
         self.lanes.get(&lane)?.front()
+    }
+
+    /// The requests that wait in a lane.
+    pub(crate) fn waiting(&mut self, lane: LaneId) -> Option<&mut VecDeque<T>> {
+        self.lanes.get_mut(&lane)
     }
 
     /// Puts requests back at the front of a lane's queue, in this order.

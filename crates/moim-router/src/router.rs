@@ -16,11 +16,7 @@ use crate::sync::FairLock;
 pub enum PipelineOrder {
     /// Those within a slot, and those that locks depend on.
     Slot,
-    /// Those of [`Self::Slot`], and transactions.
-    Transaction,
-    /// All except neighbouring reads and plain writes. Where steps cannot serve several slots, it is [`Self::Transaction`].
-    Update,
-    /// All of them.
+    /// All of them. On the cluster port and at weak levels, only transactions are added to those of [`Self::Slot`].
     Full,
 }
 

@@ -64,6 +64,8 @@ pub struct LinkStats {
     pub(crate) local_messages: u64,
     /// Connections since the start.
     pub(crate) connects: u64,
+    /// Messages to the nodes of other servers, since the start.
+    pub(crate) sent_messages: u64,
     /// The bytes written to sockets.
     pub(crate) sent_bytes: u64,
     /// Bytes that arrived.
@@ -227,6 +229,11 @@ impl LinkStats {
                 "moim_peer_connects_total",
                 "Connections to peers that were established.",
                 self.connects,
+            ),
+            Metric::counter(
+                "moim_peer_messages_total",
+                "Messages sent to the nodes of other servers.",
+                self.sent_messages,
             ),
             Metric::counter("moim_peer_sent_bytes_total", "Bytes sent to peers.", self.sent_bytes),
             Metric::counter(

@@ -110,6 +110,8 @@ pub struct ReadLatches {
     /// The number of latches in each bucket of hashes. It is empty until the first latch.
     counts: Vec<u32>,
     restarted: usize,
+    /// How often latches have ended.
+    pub ended: u64,
     /// The number of requests that wait in the replica.
     pub waiting: usize,
     /// The replica takes this when it runs the waiting requests.
@@ -184,6 +186,7 @@ impl ReadLatches {
         if latches.sets.is_empty() && latches.restarted.is_none() {
             self.groups.remove(&group);
         }
+        self.ended += u64::from(has_ended);
         has_ended
     }
 

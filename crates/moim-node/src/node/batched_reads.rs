@@ -1,13 +1,16 @@
-//! The replicas' side of batched reads (`quorums/batched_reads`) and snapshot reads (`delivery/snapshot_reads`). Both get only
-//! the copies that a replica would return at once and unmarked. If the reader holds a lease, it also gets their promises.
+//! The replicas' side of batched reads (`quorums/batched_reads`), joint reads (`quorums/joint_reads`) and snapshot reads
+//! (`delivery/snapshot_reads`). They get only the copies that a replica would return at once and unmarked. If the reader holds a
+//! lease, it also gets their promises.
 
+use bytes::Bytes;
 use moim_core::NodeId;
 use moim_core::object::Header;
 use moim_protocol::api::BatchId;
+use moim_protocol::copies::{Content, CopiesMessage, FreeCopy, Report};
 use moim_protocol::digests::{DigestReply, DigestRequest, SnapshotDigest, SnapshotKeys};
 use moim_protocol::keyspace;
 use moim_protocol::message::{Message, OpId, ReadPart};
-use moim_protocol::rule::FenceRule;
+use moim_protocol::rule::{FenceRule, WideRule};
 use moim_protocol::target::Target;
 use moim_replication::leases::Leases;
 use moim_replication::quorums::CachedCopy;
@@ -16,6 +19,9 @@ use moim_state::node_state::NodeState;
 use moim_steps::fence::Fence;
 
 use super::Node;
+
+/// The answer to a joint read takes no further object once it has this many bytes.
+const OBJECT_BYTES_MAX: usize = 512 << 10;
 
 impl Node {
     /// Starts the reads that wait for a batch. Returns whether there were any.
@@ -74,6 +80,81 @@ impl Node {
         for read in others {
             self.on_peer(from, read);
         }
+    }
+
+    pub(super) fn on_copies_message(&mut self, from: NodeId, id: OpId, message: CopiesMessage) {
+        match message {
+            CopiesMessage::Ask(quoted, keys) => {
+                let answer = self.answer_joint_read(from, quoted, keys);
+                self.state.send_plain(from, Message::Copies(id, Box::new(answer)));
+            }
+            CopiesMessage::Answer(report, copies) => {
+                let quorums = self.coordinator.quorums_mut();
+                quorums.on_copies((from, id), report, copies, &mut self.state);
+            }
+        }
+    }
+
+    fn answer_joint_read(
+        &mut self,
+        from: NodeId,
+        quoted: Report,
+        keys: Vec<(Bytes, bool)>,
+    ) -> CopiesMessage {
+        let record = self.own_record();
+        let has_same_record =
+            from == self.state.own() || self.state.peers.record_of(from) == record;
+        let (lease, state) = (self.lease_of_reader(from), &mut self.state);
+        let era = [state.run, record, state.store.ended_holds, state.read_latches.ended];
+        let report = Report {
+            era: moim_core::fingerprint(era.map(u64::to_be_bytes).as_flattened()),
+            loads: state.store.loaded_keys,
+            batch: state.store.next_batch().0,
+        };
+        let is_same_era = quoted.era == report.era || !state.keeps(WideRule::OldEra);
+        state.store.prefetch_keys(keys.iter().map(|(key, _)| key));
+        let mut room_bytes = OBJECT_BYTES_MAX;
+        let copy_of = |(data_key, wants_object): (Bytes, bool)| {
+            let (place, ..) = keyspace::place_of(&data_key).filter(|_| has_same_record)?;
+            let target =
+                Target { namespace: place.namespace, partition: place.partition, data_key };
+            // Only valid keys are cached, so the lookup also checks the peer's partition and hash.
+            let (header, encoded, batch) = if wants_object {
+                let (stored, batch) =
+                    state.store.cached_in(&mut self.read_buffer, &target.data_key)?;
+                let (header, encoded) = stored.map(|it| (it.header, it.encoded)).unzip();
+                room_bytes = room_bytes.checked_sub(encoded.as_ref().map_or(0, Bytes::len))?;
+                (header, encoded, batch)
+            } else {
+                state
+                    .store
+                    .used_header(&target.data_key)
+                    .map(|(header, batch)| (header, None, batch))?
+            };
+            let copy = header.as_ref();
+            if copy.is_some_and(|it| it.large().is_some())
+                || !is_free(&target, copy, batch, &self.fence, &mut self.leases, state)
+            {
+                return None;
+            }
+            count_read(&target, true, state);
+            if let Some(lease) = lease {
+                self.leases.promise_served(lease, &target, copy, state);
+            }
+            let is_unchanged =
+                batch.0 < quoted.batch && (batch.0 > 0 || quoted.loads == report.loads);
+            let digest = || copy.map_or(Content::Missing, |it| Content::Digest(it.digest()));
+            Some(FreeCopy {
+                content: encoded.map_or_else(digest, Content::Object),
+                complete: state.seen_until(&target, copy),
+                is_old: is_same_era && (is_unchanged || !state.keeps(WideRule::OldCopies)),
+            })
+        };
+        let copies = keys.into_iter().map(copy_of).collect();
+        if let Some(lease) = lease {
+            self.leases.send_promises(lease, state);
+        }
+        CopiesMessage::Answer(report, copies)
     }
 
     pub(super) fn send_snapshot(&mut self, id: OpId) {

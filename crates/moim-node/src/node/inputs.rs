@@ -221,6 +221,7 @@ impl Node {
             Message::Digests(id, replies) => {
                 self.coordinator.quorums_mut().on_digests(from, id, replies, state);
             }
+            Message::Copies(id, message) => self.on_copies_message(from, id, *message),
             Message::ReadSnapshot(id, keys) => self.on_read_snapshot(from, id, &keys),
             Message::Snapshot(id, digest) => self.on_snapshot(from, id, digest),
             Message::Forward { op, request, budget_ms, pair_bytes_max } => {

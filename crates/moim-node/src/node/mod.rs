@@ -267,6 +267,7 @@ impl Node {
             || self.fence.advance(&mut self.state)
             || self.consensus.advance(scripts, &mut self.state)
             || self.coordinator.advance_wide(scripts, &mut self.state)
+            || self.coordinator.quorums_mut().send_joint_reads(&mut self.state)
             || self.send_read_batches()
             || self.advance_cuts()
             || self.advance_moments()

@@ -65,7 +65,8 @@ pub(crate) fn single(words: &[&str]) -> Action {
 
 pub(crate) fn pipeline(commands: &[&str]) -> Action {
     let words = |command: &str| OwnedArguments::gather(command.split(',').map(str::as_bytes));
-    Action::Pipeline(commands.iter().map(|it| Program::of(Code::single(words(it)), [])).collect())
+    let code = |command| Code { may_span: true, ..Code::single(words(command)) };
+    Action::Pipeline(commands.iter().map(|it| Program::of(code(it), [])).collect())
 }
 
 /// The replies to the commands, separated by spaces.

@@ -239,7 +239,10 @@ impl World {
                 let watched = option("watched").map(|key| (bytes(key), self.watched[key].clone()));
                 Action::Run(Box::new(programs::parse(words[0], &words[2..], watched)))
             }
-            "get-each" => Action::GetEach(moim_commands::OwnedArguments::of(&words[2..])),
+            "get-each" | "get-at-once" => Action::GetEach(
+                moim_commands::OwnedArguments::of(&words[2..]),
+                words[0] == "get-at-once",
+            ),
             "peek" => Action::Peek,
             "idle" => Action::Idle,
             "inspect" => Action::Inspect,

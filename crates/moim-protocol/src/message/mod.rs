@@ -276,6 +276,8 @@ pub enum Message {
     ReadSnapshot(OpId, crate::digests::SnapshotKeys),
     /// That digest, unless the read of any key would have to wait.
     Snapshot(OpId, Option<crate::digests::SnapshotDigest>),
+    /// A message about the joint read with this id.
+    Copies(OpId, Box<crate::copies::CopiesMessage>),
     /// A message about the cut with this id.
     Cut(u64, Box<crate::cut::CutMessage>),
     /// A message about the read lease with this id.

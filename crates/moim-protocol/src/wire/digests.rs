@@ -1,13 +1,33 @@
-//! Encodes and decodes the messages of batched reads and snapshot reads.
+//! Encodes and decodes the messages of batched reads, snapshot reads and joint reads.
 
 use bytes::BufMut;
 use moim_core::clock::Hlc;
 use moim_core::codec::{DecodeError, Put, Reader};
 
+use super::codec::{AtMost, Varint};
 use super::kind;
+use super::layout::{enums, structs};
+use crate::copies::{Content, CopiesMessage, FreeCopy, Report};
 use crate::digests::{DigestReply, DigestRequest, READS_MAX, SnapshotDigest, SnapshotKeys};
 use crate::fields::{flag, option, put_option};
 use crate::message::{Message, OpId};
+
+structs! {
+    Report { era, loads: Varint, batch: Varint };
+    FreeCopy { content, complete, is_old };
+}
+
+enums! {
+    CopiesMessage {
+        0 => Ask(report, keys: AtMost<READS_MAX>),
+        1 => Answer(report, copies: AtMost<READS_MAX>),
+    }
+    Content {
+        0 => Missing,
+        1 => Digest(digest),
+        2 => Object(object),
+    }
+}
 
 pub(super) fn put_requests(out: &mut Vec<u8>, batch: OpId, requests: &[DigestRequest]) {
     put_start(out, kind::READ_DIGESTS, batch, requests.len());

@@ -10,6 +10,7 @@ use moim_core::{NamespaceId, NodeId};
 use super::samples::program;
 use crate::api::{Action, Failure, Now, Outcome, ReplicaError, Request};
 use crate::consensus::RequestKey;
+use crate::copies::{self, CopiesMessage, FreeCopy};
 use crate::cut::{CutMessage, Stage};
 use crate::digests::{SnapshotDigest, SnapshotKeys};
 use crate::keyspace;
@@ -37,6 +38,7 @@ pub(super) fn messages() -> Vec<Message> {
     all.extend(limits().into_iter().map(|it| Message::Limits(Box::new(it))));
     all.extend(leases().into_iter().map(|it| Message::Lease(9, Box::new(it))));
     all.extend(cuts().into_iter().map(|it| Message::Cut(9, Box::new(it))));
+    all.extend(copies().into_iter().map(|it| Message::Copies(OpId(9), Box::new(it))));
     all.push(Message::ReadSnapshot(OpId(9), SnapshotKeys("keys".into())));
     all.extend([None, Some(SnapshotDigest(5))].map(|it| Message::Snapshot(OpId(9), it)));
     all.extend(catch_ups().into_iter().map(|it| Message::CatchUp(Box::new(it))));
@@ -244,6 +246,14 @@ fn wide_steps() -> Vec<WideMessage> {
         WideMessage::WantPages(op, vec!["name".into()]),
         WideMessage::Pages(op, vec!["page".into(), "".into()]),
     ]
+}
+
+fn copies() -> [CopiesMessage; 2] {
+    use copies::Content::{Digest, Missing, Object};
+    let report = copies::Report { era: 5, loads: 6, batch: 300 };
+    let copy = |content| Some(FreeCopy { content, complete: Hlc::from_millis(7), is_old: true });
+    let copies = vec![None, copy(Missing), copy(Digest(8)), copy(Object("object".into()))];
+    [CopiesMessage::Ask(report, vec![("key".into(), true)]), CopiesMessage::Answer(report, copies)]
 }
 
 fn cuts() -> Vec<CutMessage> {

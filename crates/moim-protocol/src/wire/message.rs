@@ -63,6 +63,10 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &Message) {
         Message::ReadSnapshot(id, keys) => super::digests::put_snapshot_request(out, *id, keys),
         Message::Snapshot(id, digest) => super::digests::put_snapshot(out, *id, *digest),
         Message::Digests(id, replies) => super::digests::put_replies(out, *id, replies),
+        Message::Copies(id, message) => {
+            put_with_kind(out, kind::COPIES, id);
+            message.put(out);
+        }
         Message::Cut(id, message) => {
             put_with_kind(out, kind::CUT, id);
             message.put(out);

@@ -186,6 +186,7 @@ mod kind {
     pub(super) const DIGESTS: u8 = 0xde;
     pub(super) const READ_SNAPSHOT: u8 = 0xda;
     pub(super) const SNAPSHOT: u8 = 0xdb;
+    pub(super) const COPIES: u8 = 0xdf;
 }
 
 /// Appends a whole frame, or nothing if it would be longer than peers accept. The limits on a
@@ -356,6 +357,10 @@ pub fn decode_said(said: Bytes) -> Result<Message, DecodeError> {
         kind::DIGESTS => digests::replies(&mut reader),
         kind::READ_SNAPSHOT => digests::snapshot_request(&mut reader),
         kind::SNAPSHOT => digests::snapshot(&mut reader),
+        kind::COPIES => Ok(Message::Copies(
+            Field::take(&mut reader, "round")?,
+            Field::take(&mut reader, "copies")?,
+        )),
         kind::CUT => Ok(Message::Cut(reader.u64("cut")?, Field::take(&mut reader, "cut message")?)),
         kind::LEASE => {
             Ok(Message::Lease(reader.u64("lease")?, Field::take(&mut reader, "lease message")?))

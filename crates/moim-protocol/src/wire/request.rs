@@ -60,7 +60,7 @@ pub(super) fn put(out: &mut Vec<u8>, request: &Request) {
         Action::Get
         | Action::Peek
         | Action::Fetch
-        | Action::GetEach(_)
+        | Action::GetEach(..)
         | Action::Idle
         | Action::Inspect
         | Action::Keys(_)

@@ -255,7 +255,7 @@ fn check_pair(limit_bytes: u64, key: &[u8], value_bytes: u64) -> Result<(), Fail
 /// Rejects a level that needs more replicas than exist, before anything is written.
 fn check_levels(action: &Action, r: Level, w: Level, copies: u8) -> Result<(), Failure> {
     let asked = match action {
-        Action::Get | Action::Peek | Action::Fetch | Action::GetEach(_) => {
+        Action::Get | Action::Peek | Action::Fetch | Action::GetEach(..) => {
             [Some((Intent::Read, r)), None]
         }
         Action::Put { .. } | Action::Delete { .. } => [None, Some((Intent::Write, w))],
@@ -323,7 +323,7 @@ fn check_size(limit_bytes: u64, request: &Request) -> Result<(), Failure> {
         Action::Get
         | Action::Peek
         | Action::Fetch
-        | Action::GetEach(_)
+        | Action::GetEach(..)
         | Action::Idle
         | Action::Delete { .. }
         | Action::Run(_)

@@ -15,6 +15,7 @@ use moim_protocol::rule::FenceRule;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::{AdmittedRequest, LockState};
 use moim_state::node_state::{NodeState, Timer};
+use smallvec::SmallVec;
 
 use super::hedge::Pace;
 use super::holders::{DigestedObject, HolderReply, ReadOp};
@@ -87,20 +88,27 @@ impl BatchedReads {
 }
 
 impl Job {
-    /// Whether this node and any one peer can answer the read, and its deadline is later than the timer of a batch.
-    fn fits_batch(&self, state: &NodeState) -> bool {
+    /// Whether any R owners can answer the read with free copies, and its deadline is later than the timer of a batch.
+    #[inline]
+    pub(super) fn has_short_path(&self, state: &NodeState) -> bool {
         let admitted = &self.admitted;
-        admitted.needs_r() == 2
-            && admitted.r != Level::EachQuorum
+        admitted.r != Level::EachQuorum
             && !admitted.sets.is_moving()
             && admitted.lock == LockState::Unseen
             // A batch would latch no key.
             && (admitted.pass.is_none() || !state.keeps(FenceRule::BatchMarks))
             && admitted.target.data_key.len() <= KEY_BYTES_MAX
             && admitted.deadline_mono_ms > state.now.mono_ms + u64::from(state.options.read_retry_ms)
+            && self.origin.grantor().is_none()
+    }
+
+    /// Whether this node and any one peer can answer the read.
+    fn fits_batch(&self, state: &NodeState) -> bool {
+        let admitted = &self.admitted;
+        admitted.needs_r() == 2
+            && self.has_short_path(state)
             && admitted.owners.contains(&state.own())
             && !matches!(self.origin, Origin::Readers(_))
-            && self.origin.grantor().is_none()
             // The peer promises the keys of a batch, and a step would probably write them next.
             && (self.origin.is_asked() || !state.has_leases(admitted.target.namespace))
     }
@@ -198,13 +206,22 @@ impl Quorums {
         self.read_peer(admitted, state)
     }
 
-    /// Returns the best owner beside this node, if this node is the best of all. With leases, that is the usual grantor.
-    fn read_peer(&self, admitted: &AdmittedRequest, state: &NodeState) -> Option<NodeId> {
+    /// The order in which a short path asks the owners. With leases, this node is followed by its usual grantor.
+    pub(super) fn short_path_order(
+        &self,
+        admitted: &AdmittedRequest,
+        state: &NodeState,
+    ) -> SmallVec<(u8, NodeId), 4> {
         let mut order = self.read_order(admitted.read_owners(), false, state);
         if state.has_leases(admitted.target.namespace) {
             order.sort_by_key(|&(distance, node)| (distance.max(NEAR), state.grantor_rank(node)));
         }
-        match order[..] {
+        order
+    }
+
+    /// Returns the best owner beside this node, if this node is the best of all.
+    fn read_peer(&self, admitted: &AdmittedRequest, state: &NodeState) -> Option<NodeId> {
+        match self.short_path_order(admitted, state)[..] {
             [(_, own), (_, peer), ..] if own == state.own() && state.can_ask(peer) => Some(peer),
             _ => None,
         }
@@ -326,12 +343,14 @@ impl Quorums {
 
     /// Whether this batch still waits for its peer.
     pub fn awaits_read_batch(&self, id: OpId) -> bool {
-        self.batched.batches.iter().any(|batch| batch.id == id)
+        self.batched.batches.iter().any(|batch| batch.id == id) || self.joint.has_round(id)
     }
 
     /// Lets the reads of a batch ask other replicas, if its peer has not answered yet.
     pub fn on_late_read_batch(&mut self, id: OpId, state: &mut NodeState) {
-        let Some(batch) = self.batched.take(|batch| batch.id == id) else { return };
+        let Some(batch) = self.batched.take(|batch| batch.id == id) else {
+            return self.dissolve_rounds(Some(id), state);
+        };
         for read in batch.reads {
             let op = self.make_operation(read, batch.peer, batch.asked_mono_ms, state);
             self.on_read_retry(op, state);
@@ -341,6 +360,7 @@ impl Quorums {
     /// Turns all reads into operations, before an event that the operations must handle.
     pub fn dissolve_read_batches(&mut self, state: &mut NodeState) {
         self.batched.is_open = false;
+        self.dissolve_rounds(None, state);
         while let Some(batch) = self.batched.take(|_| true) {
             for read in batch.reads {
                 let op = self.make_operation(read, batch.peer, batch.asked_mono_ms, state);
@@ -375,6 +395,6 @@ impl Quorums {
     }
 }
 
-fn plausible(time: Hlc, state: &NodeState) -> Hlc {
+pub(super) fn plausible(time: Hlc, state: &NodeState) -> Hlc {
     if state.is_plausible(time) { time } else { Hlc::ZERO }
 }

@@ -29,6 +29,7 @@
 //! | `remote_owners` | leaving the owners in other data centres to their queues |
 //! | `read` | quorum reads, write-back and read repair |
 //! | `batched_reads` | the short path of reads whose two copies are cached and equal |
+//! | `joint_reads` | the short path of the reads of wide steps, which share one message to each replica |
 //! | `holders` | the replies to a read, and the choice of its next step |
 //! | `elements` | letting a read wait for the elements of a large collection |
 //! | `owner_loads` | letting the owners load a large collection before a step changes it |
@@ -59,6 +60,7 @@ mod hedge;
 mod holders;
 mod idle;
 mod inspection;
+mod joint_reads;
 mod listing;
 mod notifying;
 mod objects;
@@ -128,6 +130,7 @@ pub struct Quorums {
     hedging: Hedging,
     sharing: Sharing,
     batched: batched_reads::BatchedReads,
+    joint: joint_reads::JointReads,
     spare_copies: spare_copies::SpareCopies,
     staleness: Staleness,
     shedding: Shedding,
@@ -147,6 +150,7 @@ impl Quorums {
             hedging: Hedging::default(),
             sharing: Sharing::default(),
             batched: batched_reads::BatchedReads::default(),
+            joint: joint_reads::JointReads::default(),
             spare_copies: spare_copies::SpareCopies::default(),
             staleness: Staleness::new(seed),
             shedding: Shedding::default(),
@@ -156,7 +160,10 @@ impl Quorums {
 
     /// The start time of the oldest request that may still send objects.
     pub fn oldest(&self) -> Option<Hlc> {
-        self.operations.oldest().into_iter().chain(self.batched.oldest()).min()
+        [self.operations.oldest(), self.batched.oldest(), self.joint.oldest()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// The start time of the oldest write that some owner has not answered.
@@ -166,7 +173,7 @@ impl Quorums {
 
     /// The number of requests in progress.
     pub fn load(&self) -> usize {
-        self.operations.len() + self.sharing.readers() + self.batched.len()
+        self.operations.len() + self.sharing.readers() + self.batched.len() + self.joint.len()
     }
 
     /// The share of requests currently rejected by load shedding, in thousandths.

@@ -44,6 +44,9 @@ const SLOW: u8 = 6;
 /// The greatest distance of a healthy replica in this data centre.
 pub(super) const NEAR: u8 = 3;
 
+/// The distance of a replica in this data centre that lags.
+pub(super) const LAGGING: u8 = 4;
+
 /// When a step next repeats a message that it first sent at `first_mono_ms`.
 pub(super) fn repeat_mono_ms(first_mono_ms: u64, state: &NodeState) -> u64 {
     state.now.mono_ms + REPEAT_MS + state.now.mono_ms.saturating_sub(first_mono_ms) / 4
@@ -172,7 +175,7 @@ impl Quorums {
             }
             PeerState::Up if peer.info.member.machine == here.machine && !lags(peer, pace) => 1,
             PeerState::Up if peer.info.member.dc != here.dc => 5,
-            PeerState::Up if lags(peer, pace) => 4,
+            PeerState::Up if lags(peer, pace) => LAGGING,
             PeerState::Up if state.addressed.has(peer.info.member.node) => 2,
             PeerState::Up => NEAR,
             PeerState::Silent => 7,

@@ -81,15 +81,18 @@ fn pipelined_programs_of_one_slot_share_one_step() {
 }
 
 #[test]
-fn plain_commands_take_a_step_only_beside_an_update() {
+fn a_pipeline_has_one_request_in_progress() {
     on_loop(async {
         let staged = StagedNode::start().await;
         let ports = Ports::of_staged(&staged, RespSettings::default()).await;
         at_once(&ports, &["HSET data f 1", "SET ready 1", "GET other"]).await;
         assert_eq!(staged.most_in_progress.get(), 1);
-        staged.programs_run.set(0);
         at_once(&ports, &["SET a 1", "HGET data f", "SET b 1"]).await;
-        assert_eq!((staged.most_in_progress.get(), staged.programs_run.get()), (3, 0));
+        assert_eq!(staged.most_in_progress.get(), 1);
+        // One plain write needs no step.
+        staged.programs_run.set(0);
+        at_once(&ports, &["GET b", "SET a 1", "HGET data f"]).await;
+        assert_eq!((staged.most_in_progress.get(), staged.programs_run.get()), (1, 0));
     });
 }
 
@@ -161,14 +164,14 @@ fn a_plain_write_waits_for_the_earlier_write_of_its_key() {
 
 /// Of two concurrent reads, the earlier one may find the newer value.
 #[test]
-fn reads_of_one_key_wait_for_the_first_and_then_share_one_request() {
+fn reads_of_one_key_share_one_request() {
     on_loop(async {
         let staged = StagedNode::start().await;
         let ports = Ports::of_staged(&staged, RespSettings::default()).await;
         let replies = at_once(&ports, &["GET k", "GET k", "STRLEN k", "TTL k"]).await;
         assert_eq!(replies, ["nil", "nil", ":0", ":-2"]);
         assert_eq!((staged.most_in_progress.get(), staged.programs_run.get()), (1, 0));
-        assert_eq!(*staged.answered.borrow(), ["k", "k"]);
+        assert_eq!(*staged.answered.borrow(), ["k"]);
     });
 }
 

@@ -458,17 +458,13 @@ impl Worker {
         let room = self.reply_room();
         // The pending replies may all arrive at once, so they must fit too.
         let expected = waiting.saturating_add(flow.expected_bytes());
-        let share_step = || {
-            let (_, shards) = self.connection.server.place();
-            shards > 1 && self.routed.has_ordered_jobs()
-        };
         self.running.is_none()
             && !self.repeat.holds_later_commands()
             && !self.connection.routing.must_drain()
             && self.connection.closing() == Closing::Open
             && !self.connection.server.is_draining()
             && flow.len() < settings.pipeline_max
-            && self.window.has_room(flow.unanswered(), share_step)
+            && self.window.has_room(flow.unanswered(), || self.routed.jobs_per_run())
             && waiting < room
             && (expected == waiting
                 || expected < room && flow.expected_bytes() < settings.output_bytes_max / 4)

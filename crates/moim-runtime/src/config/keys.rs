@@ -355,7 +355,7 @@ pub(super) const KEYS: &[Key<Config>] = &[
     ),
     key!(
         node.pipeline_order,
-        "Which commands of one connection take effect in order. 'update': all, except that neighbouring reads and plain SETs of different slots run in parallel. 'full': all. 'slot': commands within a slot, and commands that take or release a lock. 'transaction': those of 'slot', and transactions. A namespace can override this setting."
+        "Which commands of one connection take effect in order. 'full': all, but on the cluster port only those of 'slot' and transactions. 'slot': commands within a slot, and commands that take or release a lock. A namespace can override this setting."
     ),
     key!(
         node.dbsize_keys_max,

@@ -265,7 +265,7 @@ impl Default for NodeConfig {
             operations_max: u32::try_from(options.operations_max).unwrap_or(u32::MAX),
             redis_connections_max: 10_000,
             http_connections_max: 1_000,
-            pipeline_order: PipelineOrder::Update,
+            pipeline_order: PipelineOrder::Full,
             dbsize_keys_max: 1_000_000,
             plain_port_mode: PlainPortMode::Hybrid,
             sentinel_names: vec!["mymaster".to_owned()],

@@ -221,7 +221,7 @@ macro_rules! words {
 }
 
 words!(EngineKind { "lsm" => Lsm, "memory" => Memory });
-words!(PipelineOrder { "slot" => Slot, "transaction" => Transaction, "update" => Update, "full" => Full });
+words!(PipelineOrder { "slot" => Slot, "full" => Full });
 words!(NamespaceOrder { "default" => Default, "slot" => Slot, "full" => Full });
 words!(PlainPortMode { "hybrid" => Hybrid, "standalone" => Standalone, "node" => Node });
 words!(TlsSetting { "auto" => Auto, "off" => Off, "optional" => Optional, "required" => Required });

@@ -81,6 +81,7 @@ fn bytes(message: &Message) -> usize {
         Message::ReadDigests(_, reads) => {
             reads.iter().map(|it| size_of_val(it) + it.data_key.len()).sum()
         }
+        Message::Copies(_, message) => message.bytes(),
         Message::ReadSnapshot(_, keys) => keys.bytes(),
         Message::Digests(_, replies) => size_of_val(&replies[..]),
         Message::ReadReply { result: ReadResult::Object(Some(object)), .. } => object.len(),

@@ -147,6 +147,7 @@ pub struct Links {
     next_link: Cell<u64>,
     /// The number of links established so far.
     connects: Cell<u64>,
+    sent_messages: Cell<u64>,
     sent_bytes: Cell<u64>,
     received_bytes: Cell<u64>,
     unidentified: Cell<usize>,
@@ -241,6 +242,7 @@ impl Links {
             extra_quiet_ms: Cell::new(0),
             next_link: Cell::new(1),
             connects: Cell::new(0),
+            sent_messages: Cell::new(0),
             sent_bytes: Cell::new(0),
             received_bytes: Cell::new(0),
             unidentified: Cell::new(0),
@@ -292,6 +294,7 @@ impl Links {
         if matches!(message, Message::Ping) {
             link.note_ping();
         }
+        self.sent_messages.update(|count| count + 1);
         match link.push(message, &mut self.last_write.borrow_mut()) {
             Ok(true) => self.dirty.borrow_mut().push(link),
             Ok(false) => {}
@@ -341,6 +344,7 @@ impl Links {
             links: standing + self.local.get().map_or(0, Local::links),
             local_messages: self.local.get().map_or(0, Local::sent),
             connects: self.connects.get(),
+            sent_messages: self.sent_messages.get(),
             sent_bytes: self.sent_bytes.get(),
             received_bytes: self.received_bytes.get(),
             waiting_bytes: peers.values().map(|link| link.waiting_bytes()).sum(),

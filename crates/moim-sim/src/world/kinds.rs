@@ -144,6 +144,7 @@ impl Kind {
             Message::Read { .. }
             | Message::ReadDigests(..)
             | Message::ReadSnapshot(..)
+            | Message::Copies(..)
             | Message::Write { .. } => Self::Plain,
             Message::Exchange { .. } => Self::Exchange,
             Message::Limits(_) => Self::Limits,

@@ -114,7 +114,7 @@ fn key_of(input: &Input) -> Option<(NamespaceId, &Bytes, bool)> {
         Input::Peer(_, Message::Read { namespace, key, .. }) => Some((*namespace, key, false)),
         Input::Request(_, request) => {
             let writes = match request.action {
-                Action::Get | Action::Peek | Action::Fetch | Action::GetEach(_) | Action::Idle => {
+                Action::Get | Action::Peek | Action::Fetch | Action::GetEach(..) | Action::Idle => {
                     false
                 }
                 Action::Put { .. }

@@ -24,7 +24,7 @@ pub fn placing_of(request: &Request, policy: &Namespace, state: &NodeState) -> P
     let (r, w) = levels_of(request, policy);
     let reads_locally = r.is_local() && request.action.is_read();
     let is_all_local = match request.action {
-        Action::Get | Action::Peek | Action::Fetch | Action::GetEach(_) => r.is_local(),
+        Action::Get | Action::Peek | Action::Fetch | Action::GetEach(..) => r.is_local(),
         Action::Put { .. } | Action::Delete { .. } => w.is_local(),
         Action::Update(_) | Action::Run(_) | Action::Pipeline(_) => {
             reads_locally || (r.is_local() && w.is_local())

@@ -387,7 +387,7 @@ impl Peers {
     }
 
     /// The peers for which [`Self::is_reachable`] does not hold, in order.
-    pub(crate) fn unreachable(&self) -> impl Iterator<Item = NodeId> {
+    pub fn unreachable(&self) -> impl Iterator<Item = NodeId> {
         let lost = self.iter().filter(|(_, peer)| peer.state != PeerState::Up || peer.is_leaving());
         lost.map(|(node, _)| node)
     }

@@ -158,9 +158,11 @@ pub struct Store {
     pub key_changes: key_changes::KeyChanges,
     pub locks: crate::locks::LockIndex,
     pub leased: leased::Leased,
-    /// Increases whenever keys may stop being held although their copies stay the same: a lock table changes, or a vote is
-    /// dropped.
+    /// Increases whenever keys may stop being held although their copies stay the same: a lock table or a part changes, or a
+    /// vote is dropped.
     pub ended_holds: u64,
+    /// The number of keys that were loaded into the cache.
+    pub loaded_keys: u64,
 }
 
 /// A batch that is not durable yet.
@@ -217,6 +219,7 @@ impl Store {
             locks: crate::locks::LockIndex::default(),
             leased: leased::Leased::default(),
             ended_holds: 0,
+            loaded_keys: 0,
         }
     }
 
@@ -451,6 +454,7 @@ impl Store {
             self.continue_above(self.last_batch());
         }
         let batch = if is_dropped { self.next_batch } else { BatchId(0) };
+        self.loaded_keys += 1;
         self.cache.insert(key, object, batch);
     }
 

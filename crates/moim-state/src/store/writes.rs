@@ -151,6 +151,7 @@ impl Store {
         } else if Hidden::Part.matches(name) {
             let head = stored.and_then(|it| PartHead::of(&it.whole()));
             self.batch.extend(self.locks.parts.note(key, head));
+            self.ended_holds += 1;
         } else if Hidden::Locks.matches(name) {
             self.batch.extend(self.locks.note(key, stored.map(|it| &it.header)));
             self.ended_holds += 1;
@@ -222,6 +223,11 @@ impl Store {
         effects.push(Effect::Commit(self.next_batch, batch));
         stats.commits += 1;
         self.next_batch = BatchId(self.next_batch.0 + 1);
+    }
+
+    /// The batch that gets the next write.
+    pub fn next_batch(&self) -> BatchId {
+        self.next_batch
     }
 
     /// The latest batch, which a message about all of this node's data reveals.

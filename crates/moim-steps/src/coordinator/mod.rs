@@ -128,6 +128,7 @@ impl Coordinator {
                 wide.begin_wide(job, request, refused, &mut Cx { delivery, state });
             }
             Some(Referral::LockedRead(job)) => {
+                wide.send_finishes();
                 Wide::read_after_lock(job, &mut Cx { delivery, state });
             }
             Some(Referral::RemoteRead(op, failure)) => delivery.on_remote_read(op, failure, state),

@@ -59,7 +59,7 @@ impl Delivery {
         };
         debug_assert!(admitted.sets.in_force > 0, "the request has no owner");
         let job = Job { origin, admitted };
-        if let Action::GetEach(_) = request.action {
+        if let Action::GetEach(..) = request.action {
             self.get_each(job, request, state);
         } else if super::remote_reads::are_needed(&job, &request) {
             self.begin_remote_reads(job, request, state);
@@ -160,7 +160,7 @@ impl Delivery {
         match action {
             Action::Get => self.quorums.read_or_share(job, state),
             Action::Peek | Action::Fetch => self.quorums.begin_read(job, state),
-            Action::GetEach(_) => self.decline_each(job, state),
+            Action::GetEach(..) => self.decline_each(job, state),
             Action::Idle => self.quorums.begin_idle(job, state),
             Action::Put { value, expiry, context } => {
                 self.quorums.begin_put(job, value, expiry, context, state);
@@ -304,7 +304,7 @@ fn route_for_client(
     } else if may_need_wide_step(request, state) {
         let route =
             |request: &Request| choose(&route_facts::across_slots(request, admitted, state));
-        if route(request) == Route::Group {
+        if route(request) == Route::Group && !has_only_small_reads(request) {
             return Some(Route::Group);
         }
         if !super::pipelines::shorten(request, admitted, state) {
@@ -315,6 +315,13 @@ fn route_for_client(
         }
     }
     Some(choose(&route_facts::within_slot(request, admitted, state)))
+}
+
+/// Whether a request is a pipeline of reads that each have one key. Reading those keys is cheaper than a step of their leader.
+fn has_only_small_reads(request: &Request) -> bool {
+    let is_small_read = |it: &Program| it.keys.len() == 1 && !it.has_script();
+    request.action.is_read()
+        && matches!(&request.action, Action::Pipeline(all) if all.iter().all(is_small_read))
 }
 
 /// Whether a request has keys in several slots, or so many keys that it should commit in parts.

@@ -1,5 +1,6 @@
 //! Shortens a pipeline across groups if ordinary steps serve it better than one wide step. The router sends the rest again.
 
+use moim_commands::program::Access;
 use moim_core::merkle::Place;
 use moim_core::ring::Slot;
 use moim_protocol::api::{Action, Request};
@@ -27,6 +28,10 @@ pub(super) fn shorten(
     if let Some(at) = programs.iter().position(|it| it.is_bulk() || it.is_large()) {
         programs.truncate(at.max(1));
         return true;
+    }
+    // Reads lock nothing, and share their round trips.
+    if programs.iter().all(|it| it.access() == Access::Read) {
+        return false;
     }
     let has_groups = admitted.has_fenced_steps();
     let group_of = |slot| {

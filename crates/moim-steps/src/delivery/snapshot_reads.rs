@@ -8,8 +8,8 @@
 //! Each time, every copy must be *free*: the replica would return it to a plain read at once. In any other case the request
 //! goes to its leader. The read holds no value while it waits.
 //!
-//! The plain reads of an [`Action::GetEach`] need no common moment. They take their values in step 1 and skip step 3, so each
-//! is an ordinary quorum read. If they fail, the router reads the keys separately.
+//! The plain reads of an [`Action::GetEach`] take their values in step 1. If they need no common moment, they skip step 3, so
+//! each is an ordinary quorum read. If they fail, the router reads the keys in another way.
 
 use bytes::{Bytes, BytesMut};
 use moim_commands::events::Class;
@@ -148,7 +148,7 @@ impl SnapshotOp {
             let is_valid = !is_hidden(key) && key.len() as u64 <= admitted.pair_bytes_max;
             (is_valid && (has_all || scope.contains(partition))).then_some(partition)
         };
-        if let Action::GetEach(names) = &self.request.action {
+        if let Action::GetEach(names, _) = &self.request.action {
             return SnapshotKeys::new(namespace, names.borrow().skip(0), locate);
         }
         let names = self.request.action.programs().iter().flat_map(|it| command_of(it).skip(1));
@@ -156,7 +156,7 @@ impl SnapshotOp {
     }
 
     fn is_plain(&self) -> bool {
-        matches!(self.request.action, Action::GetEach(_))
+        matches!(self.request.action, Action::GetEach(..))
     }
 
     /// Takes the first digest. Returns the keys for the peer, unless the request needs another path.
@@ -196,6 +196,7 @@ impl SnapshotOp {
     }
 
     /// Returns the contents of the keys, if this node's copies have been the same and free since the read began.
+    /// An [`Action::GetEach`] has its values already, and gets none.
     fn contents(
         &self,
         mut is_free: impl FnMut(&Target, Option<&Header>, BatchId, &mut NodeState) -> bool,
@@ -211,13 +212,16 @@ impl SnapshotOp {
         let (begun_ms, now_ms) = (admitted.admitted_wall_ms, state.now.wall_ms);
         let checks_expiry = begun_ms < now_ms && state.keeps(FenceRule::SnapshotUnexpired);
         let mut digest = SnapshotDigest::default();
-        let mut contents = Vec::with_capacity(self.targets.len());
-        let mut room = BytesMut::with_capacity(self.targets.len() * ROOM_BYTES);
+        let wanted = if self.is_plain() { 0 } else { self.targets.len() };
+        let mut contents = Vec::with_capacity(wanted);
+        let mut room = BytesMut::with_capacity(wanted * ROOM_BYTES);
         for (target, &hint) in self.targets.iter().zip(&self.hints) {
             let entry = state.store.read(&target.data_key, hint, state.uptime_ms())?;
             let (header, batch) = (entry.header(), entry.batch());
             let copy = header.as_ref();
-            contents.push(Content::of(entry, copy, begun_ms, &mut room));
+            if wanted > 0 {
+                contents.push(Content::of(entry, copy, begun_ms, &mut room));
+            }
             let has_expired =
                 checks_expiry && copy.is_some_and(|it| expires_between(it, begun_ms, now_ms));
             if has_expired || !is_free(target, copy, batch, state) {
@@ -358,8 +362,9 @@ impl Delivery {
         if digest.is_none_or(|it| it != op.digest && state.keeps(FenceRule::SnapshotEqual)) {
             return self.fall_back(*op, state);
         }
-        let outcome = if op.is_plain() {
-            op.take_values(state)
+        let outcome = if let Action::GetEach(_, at_one_moment) = op.request.action {
+            let is_valid = !at_one_moment || op.contents(is_free, state).is_some();
+            is_valid.then(|| op.take_values(state)).flatten()
         } else {
             op.contents(is_free, state).and_then(|contents| op.outcome(contents, state))
         };

@@ -10,13 +10,13 @@ use moim_protocol::api::{Action, Failure, Outcome};
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::rule::WideRule;
 use moim_protocol::stored::StoredObject;
-use moim_replication::quorums::{Job, KeyRead, Origin, WideCall, WideEvent};
+use moim_replication::quorums::{Job, KeyRead, Origin, Quorums, WideCall, WideEvent};
 use moim_state::locks::{Lock, LockReply, LockRequest, Values, Verb};
 use moim_state::node_state::NodeState;
 
 use super::requests::{Cx, Denial, denial_of, named_for_parts};
 use super::state::Wide;
-use super::step::{Key, Step};
+use super::step::{Key, Source, Step};
 use super::transaction::{Phase, Transaction};
 use super::work::Mode;
 use crate::executor::use_majority;
@@ -44,6 +44,7 @@ impl Wide {
                 (*slot, &keys[..], txn.lock.clone(), Verb::Read { since })
             }
             WideCall::Wait { key, .. } => {
+                self.send_finishes();
                 let keys = KeySet::of(std::slice::from_ref(key));
                 let lock = Lock { keys, age_ms: u64::MAX, ..txn.lock.clone() };
                 (Slot::of_key(key), named_for_parts(txn.terms, key, cx.state), lock, Verb::Wait)
@@ -68,7 +69,11 @@ impl Wide {
                     use_majority(&mut admitted, step.txn.terms.voting, cx.state);
                 }
                 admitted.counts_misses = step.txn.awaited == 1;
-                cx.delivery.quorums_mut().begin_read(Job { origin, admitted }, cx.state);
+                // A joint read gets promises, which a step that writes would have to recall.
+                let may_join = step.mode() == Mode::Optimistic
+                    || !cx.state.has_leases(step.txn.terms.namespace);
+                let begin = if may_join { Quorums::begin_joint_read } else { Quorums::begin_read };
+                begin(cx.delivery.quorums_mut(), Job { origin, admitted }, cx.state);
             }
             Err(failure) => {
                 cx.delivery.quorums_mut().finish(origin, Outcome::Failed(failure), cx.state);
@@ -125,7 +130,10 @@ impl Step {
     }
 
     fn take_read(&mut self, read: KeyRead, stored: Option<StoredObject>, state: &mut NodeState) {
-        let KeyRead { key, complete, is_locked, is_guarded, .. } = read;
+        if read.is_same {
+            return;
+        }
+        let KeyRead { key, complete, is_locked, is_guarded, is_old, .. } = read;
         let digest = stored.as_ref().map(|it| it.header.digest());
         let is_same =
             self.keys.get(&key).map(|it| it.header.as_ref().map(Header::digest) == digest);
@@ -145,6 +153,9 @@ impl Step {
         }
         if is_same != Some(true) {
             self.load(&key, stored, complete, Hlc::ZERO, state);
+            if is_old && let Some(it) = self.keys.get_mut(&key) {
+                it.source = Source::Old;
+            }
         }
     }
 
@@ -207,6 +218,7 @@ impl Step {
                 complete,
                 last_change,
                 elements: None,
+                source: Source::Read,
             },
         );
         self.use_cached_elements(key, state);

@@ -118,7 +118,7 @@ impl Wide {
                 self.lock_instead(step, reason, cx);
                 self.cancel(step, cx);
             }
-            return;
+            return self.send_finishes();
         }
         // The programs do not run again, and the record needs about as much memory as their keys.
         step.freed_keys = std::mem::take(&mut step.keys).len();

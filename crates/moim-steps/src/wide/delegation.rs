@@ -88,9 +88,14 @@ impl Delegations {
         self.hints.insert(work.key_hash(key), (rival, state.now.mono_ms + HINT_MS));
     }
 
-    /// Gives the keys of a refused pipeline to the nearby node of the lowest rank. A refusal seldom names the rival, but the
-    /// rival chooses the same node.
-    pub(super) fn note_competition(&mut self, work: &Work, state: &NodeState) {
+    /// Gives the keys of a long pipeline's conflict to the nearby node of the lowest rank. A refusal seldom names the rival,
+    /// but the rival chooses the same node.
+    pub(super) fn note_competition<'key>(
+        &mut self,
+        work: &Work,
+        keys: impl ExactSizeIterator<Item = &'key Bytes>,
+        state: &NodeState,
+    ) {
         let best = self.coordinator_of(work, state).unwrap_or_else(|| state.own());
         let members = state.placement.other_members().into_iter();
         let near = members.filter(|&it| state.is_linked(it) && state.is_near(it));
@@ -98,11 +103,11 @@ impl Delegations {
         if rank(coordinator, work) >= rank(best, work) || !state.keeps(WideRule::Delegate) {
             return;
         }
-        if self.hints.len() + work.keys.len() > HINTS_MAX {
+        if self.hints.len() + keys.len() > HINTS_MAX {
             self.hints.clear();
         }
         let hint = (coordinator, state.now.mono_ms + HINT_MS);
-        self.hints.extend(work.keys.iter().take(HINTS_MAX).map(|key| (work.key_hash(key), hint)));
+        self.hints.extend(keys.take(HINTS_MAX).map(|key| (work.key_hash(key), hint)));
     }
 
     pub(super) fn coordinator_of(&self, work: &Work, state: &NodeState) -> Option<NodeId> {

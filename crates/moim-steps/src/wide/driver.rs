@@ -33,6 +33,7 @@ impl Wide {
         }
         let mut has_advanced = self.deliver_wide_events(cx);
         self.start_wide_steps(cx.state);
+        self.watch_finishes(cx.state);
         while let Some(number) = self.ready.pop_first() {
             has_advanced = true;
             if let Some(mut step) = self.steps.remove(&number)

@@ -31,8 +31,9 @@
 //! | `elements` | getting the elements and pages of large collections |
 //! | `memory` | limiting the values that steps read |
 //! | `scheduling` | starting, retrying and answering requests |
+//! | `returning` | returning a pipeline whose commands are cheaper one by one |
+//! | `gathering` | letting short pipelines share their steps |
 //! | `state` | [`Wide`]: the steps, recoveries and waiting requests of this node |
-//! | `gathering` | letting short pipelines share a step |
 //! | `parts/hot_keys` | locking only the contested keys of a long pipeline |
 //! | `delegation` | choosing one coordinator for competing requests |
 //! | `queue` | the requests that wait for a step |
@@ -66,6 +67,7 @@ mod queue;
 mod recovery;
 mod remote_pages;
 mod requests;
+mod returning;
 mod scheduling;
 mod spare_home;
 mod state;

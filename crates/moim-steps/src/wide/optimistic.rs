@@ -4,6 +4,8 @@
 //! between the two rounds. Otherwise it tries again with the new values, and finally takes locks. A large read
 //! first locks only the keys that have changed (`parts/hot_keys`).
 //!
+//! The second round is left out if all values were already current at the start of the step (`quorums/joint_reads`).
+//!
 //! A locked key is awaited, and does not count as changed. Otherwise the locks of one reader would force the next reader to
 //! lock too, for as long as there are readers.
 
@@ -13,11 +15,11 @@ use moim_protocol::program::BULK_SLOTS;
 use moim_protocol::route::Refusal;
 use moim_protocol::rule::WideRule;
 use moim_replication::quorums::WideCall;
-use moim_state::node_state::NodeState;
+use moim_state::node_state::{NodeState, expires_between};
 
 use super::requests::{Cx, Denial};
 use super::state::Wide;
-use super::step::{Protocol, Step, Verification};
+use super::step::{Protocol, Source, Step, Verification};
 use super::transaction::Phase;
 use super::work::Work;
 
@@ -36,10 +38,18 @@ impl Step {
         let is_hot = |key: &Bytes| {
             last.keys == self.keys.len() && matches!(&last.changed[..], [it] if it == key)
         };
-        if state.keeps(WideRule::ReadTwice) {
+        if state.keeps(WideRule::ReadTwice) && !self.has_only_old_keys(state) {
             let keys = self.keys.keys().filter(|key| !is_hot(key)).cloned().collect();
             self.read(keys);
         }
+    }
+
+    /// Whether the programs have seen the state at the start of the step. A key that has expired since may have been extended.
+    fn has_only_old_keys(&self, state: &NodeState) -> bool {
+        let has_expired = |it| expires_between(it, self.start.1, state.now.wall_ms);
+        self.keys
+            .values()
+            .all(|it| it.source == Source::Old && !it.header.as_ref().is_some_and(has_expired))
     }
 
     /// Handles the result of a read without locks. Returns whether the step must take the value.

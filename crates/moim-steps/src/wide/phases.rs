@@ -14,7 +14,7 @@ use super::parts::state::PartsPhase;
 use super::recovery::{Goal, Recovery};
 use super::requests::{Cx, Denial, SLOT_KEYS_MAX, by_slot, record_too_large};
 use super::state::Wide;
-use super::step::{Protocol, Step};
+use super::step::{Protocol, Source, Step};
 use super::transaction::Phase;
 use super::work::Mode;
 
@@ -43,6 +43,9 @@ impl Wide {
             self.keeps_works(step, cx);
         }
         loop {
+            if self.gathering.finishing.contains(&step.txn.number) {
+                return true;
+            }
             if step.works.is_empty() && matches!(step.txn.phase, Phase::Locking | Phase::Reading) {
                 step.txn.drop_unsent_calls();
             }
@@ -160,11 +163,8 @@ impl Step {
         self.rounds += 1;
         let mode = self.mode();
         let mut keys = std::mem::take(&mut self.unlocked);
-        if mode == Mode::Parts
-            && self.rounds == 1
-            && self.txn.slots.is_empty()
-            && self.only_overwrites(state)
-        {
+        let may_skip_reads = mode == Mode::Parts && self.rounds == 1 && self.txn.slots.is_empty();
+        if may_skip_reads && self.only_overwrites(state) {
             self.protocol = Protocol::Parts { awaited: BTreeSet::new(), is_blind: true };
             if self.skips_loads() {
                 self.freed_keys = keys.len();
@@ -173,6 +173,12 @@ impl Step {
             }
             for key in keys.extract_if(.., |key| !is_hidden(key)) {
                 self.load(&key, None, Hlc::ZERO, Hlc::ZERO, state);
+            }
+        } else if may_skip_reads {
+            for key in self.overwritten_keys(state) {
+                keys.remove(&key);
+                self.load(&key, None, Hlc::ZERO, Hlc::ZERO, state);
+                self.keys.entry(key).and_modify(|it| it.source = Source::Unread);
             }
         }
         // A request locks first if it shares a hot key and a step with another that does.

@@ -17,9 +17,8 @@ pub(super) struct Queue {
     pub(super) blocked: Vec<Work>,
     /// The requests that wait for the step of another coordinator, by number.
     pub(super) waiting: BTreeMap<u64, Work>,
-    /// The short pipelines that wait for the last step of such pipelines, and the number of that step.
+    /// The short pipelines that wait for earlier steps of such pipelines.
     pub(super) gathered: Vec<Work>,
-    pub(super) pipeline_step: u64,
     /// The requests that start again at the next tick.
     pub(super) failed: Vec<Work>,
     /// The hashes of the keys of running steps, and of blocked requests.

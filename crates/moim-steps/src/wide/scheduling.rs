@@ -70,6 +70,8 @@ impl Wide {
             self.reject_work(work, timeout, cx);
         } else if let Some(refusal) = work.refusal_to_lock() {
             self.reject_work(work, refusal, cx);
+        } else if self.should_return(&work, cx.state) {
+            self.return_work(work, cx);
         } else if let Some(work) = self.delegate(work, cx.state) {
             self.queue.new.push_back(work);
         }
@@ -83,8 +85,7 @@ impl Wide {
 
     pub(super) fn start_wide_steps(&mut self, state: &mut NodeState) {
         let mut steps = Vec::<Step>::new();
-        let previous = self.steps.get(&self.queue.pipeline_step);
-        let is_gathering = previous.is_some_and(|step| step.delays_pipelines(state));
+        let is_gathering = self.is_gathering(state);
         if !is_gathering {
             self.queue.release_gathered();
         }
@@ -122,8 +123,8 @@ impl Wide {
                 steps.len() - 1
             });
             steps[at].add(work, &hashes);
-            if may_gather {
-                self.queue.pipeline_step = steps[at].txn.number;
+            if may_gather && !self.gathering.running.contains(&steps[at].txn.number) {
+                self.gathering.running.push(steps[at].txn.number);
             }
         }
         for step in steps {
@@ -152,6 +153,15 @@ impl Wide {
                 let receiver = WideReceiver::Work(number);
                 work.terms(cx.state).await_unlocked(key, keys, age_ms, receiver, cx);
                 self.queue.waiting.insert(number, work);
+            }
+            // Fewer reads meet fewer changes.
+            Denial::Changed
+                if work.route == Route::Reread
+                    && work.may_return()
+                    && !work.is_short_pipeline() =>
+            {
+                work.shorten();
+                self.queue_work(work, cx);
             }
             Denial::Changed if matches!(work.route, Route::Reread | Route::Parts) => {
                 self.queue_refused(work, Refusal::NeedsLocks(Reason::Conflict), cx);
@@ -283,7 +293,8 @@ impl Wide {
     fn delegate(&mut self, mut work: Work, state: &mut NodeState) -> Option<Work> {
         let may_leave = matches!(work.mode(), Mode::Parts | Mode::LockFirst)
             && work.delegations_left > 0
-            && !work.is_alone;
+            && !work.is_alone
+            && !work.is_short_pipeline();
         let coordinator = self.delegations.coordinator_of(&work, state);
         let Some(coordinator) =
             coordinator.filter(|_| may_leave && work.weight() <= DELEGATED_BYTES_MAX)

@@ -13,6 +13,7 @@ use moim_state::locks::parts::PartId;
 use moim_state::node_state::{NodeState, Timer};
 
 use super::delegation::Delegations;
+use super::gathering::Gathering;
 use super::parts::hot_keys::Contested;
 use super::probes::Watches;
 use super::queue::Queue;
@@ -40,6 +41,7 @@ pub struct Wide {
     pub(super) forgetting: BTreeMap<(NamespaceId, Slot), u64>,
     /// The parts that are deleted at the next tick.
     pub(super) ended_parts: Vec<PartId>,
+    pub(super) gathering: Gathering,
     pub(super) contested: Contested,
     pub(super) delegations: Delegations,
     pub(super) watches: Watches,

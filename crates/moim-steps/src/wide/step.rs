@@ -10,6 +10,7 @@ use moim_core::object::{Context, Header};
 use moim_core::ring::Slot;
 use moim_protocol::consensus::RequestKey;
 use moim_protocol::membership::recoveries;
+use moim_protocol::message::OpId;
 use moim_protocol::read_window::ReadWindow;
 use moim_replication::quorums::{KeyRead, WideCall};
 use moim_state::locks::Lock;
@@ -36,6 +37,9 @@ const SHORT_RUNS: u32 = 6;
 
 /// The most keys in one read of a consistent group.
 const READ_KEYS_MAX: usize = 64;
+
+/// A step that writes has joint reads from this many keys. A key that is not cached costs them another round trip.
+const JOINT_KEYS_MIN: usize = 4;
 
 /// The [`Mode`] of a step, with the state that only this mode needs.
 #[derive(Debug)]
@@ -76,6 +80,17 @@ pub(super) struct Key {
     /// In a consistent namespace, a bound of the time of the key's last write.
     pub(super) last_change: Hlc,
     pub(super) elements: Option<Box<Elements>>,
+    pub(super) source: Source,
+}
+
+/// How a step has got the state of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    Read,
+    /// A read has shown that the state was already current at the start of the step.
+    Old,
+    /// The programs only overwrite the key, so the step takes it as missing.
+    Unread,
 }
 
 /// See the module's documentation.
@@ -111,6 +126,8 @@ pub(super) struct Step {
     /// The time that the programs see. It stands still, so that a script finds the same keys in each run.
     pub(super) now_ms: Option<u64>,
     pub(super) progress_mono_ms: u64,
+    /// An id that was issued at the start of the step, and the time of that start in Unix milliseconds.
+    pub(super) start: (OpId, u64),
     /// The number of keys that the step has used, and does not keep until its commit.
     pub(super) freed_keys: usize,
     /// The edits of a bulk step, between its run and its commit in a later turn.
@@ -119,7 +136,7 @@ pub(super) struct Step {
 
 impl Step {
     /// Returns an empty step whose home is the slot of this request's first key.
-    pub(super) fn for_work(id: RequestKey, work: &Work, state: &NodeState) -> Self {
+    pub(super) fn for_work(id: RequestKey, work: &Work, state: &mut NodeState) -> Self {
         let home = Slot::of_key(&work.keys[0]);
         let mut lock = Lock::new(id, home, work.age_ms, work.mode() == Mode::Merging);
         lock.recoveries = recoveries(state.placement.version());
@@ -154,6 +171,7 @@ impl Step {
             begun: if is_consistent { Hlc::ZERO } else { own_time },
             now_ms: None,
             progress_mono_ms: state.now.mono_ms,
+            start: (state.next_op(), state.now.wall_ms),
             freed_keys: 0,
             edited: None,
         }
@@ -275,6 +293,21 @@ impl Step {
 
     /// Queues the reads of these keys.
     pub(super) fn read(&mut self, keys: BTreeSet<Bytes>) {
+        let is_joint = match self.mode() {
+            Mode::Optimistic => keys.len() > 1,
+            Mode::Parts => keys.len() >= JOINT_KEYS_MIN,
+            Mode::LockFirst | Mode::Merging => false,
+        };
+        if is_joint && !self.is_consistent {
+            let read = |key| {
+                let known =
+                    self.keys.get(&key).filter(|_| matches!(self.txn.phase, Phase::Verifying));
+                let known_digest = known.map(|it| it.header.as_ref().map_or(0, Header::digest));
+                let step_began = Some(self.start.0);
+                WideCall::Read(KeyRead { key, step_began, known_digest, ..KeyRead::default() })
+            };
+            return self.txn.calls.extend(keys.into_iter().map(read));
+        }
         for (slot, keys) in by_slot(keys) {
             if self.is_consistent {
                 self.txn.calls.extend(

@@ -264,6 +264,9 @@ impl Wide {
             return self.reject_step(step, rejection, cx);
         }
         if trial.complete.is_some() {
+            if self.return_for_elements(step, &trial.stubs, cx) {
+                return;
+            }
             trial.stubs.iter().for_each(|key| step.want_elements(key, cx.state));
             if !trial.unread.is_empty() {
                 step.unlocked = trial.unread;

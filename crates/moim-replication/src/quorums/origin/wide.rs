@@ -7,6 +7,7 @@ use moim_core::object::Collection;
 use moim_core::ring::Slot;
 use moim_protocol::api::{Intent, Outcome, ReplicaError};
 use moim_protocol::message::Message;
+use moim_protocol::message::OpId;
 use moim_protocol::rule::WideRule;
 use moim_protocol::stored::StoredObject;
 use moim_state::admitted::LockState;
@@ -67,6 +68,7 @@ pub enum WideCall {
 
 /// A quorum read of a step.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "the results are independent of each other")]
 pub struct KeyRead {
     pub key: Bytes,
     /// The node whose copy the result must include.
@@ -75,6 +77,14 @@ pub struct KeyRead {
     /// Whether any replica has reported a lock, and whether R replicas have.
     pub is_locked: bool,
     pub is_guarded: bool,
+    /// An id that was issued at the start of the step, if the read may be a joint one.
+    pub step_began: Option<OpId>,
+    /// The digest of the object that the step has, or 0 for a missing key.
+    pub known_digest: Option<u128>,
+    /// Whether the replicas have that digest. The result then has no object.
+    pub is_same: bool,
+    /// Whether the result was already current at the start of the step.
+    pub is_old: bool,
 }
 
 /// A plain read that has met a lock.
@@ -104,6 +114,13 @@ impl Origin {
         {
             read.is_locked_again = true;
         }
+    }
+
+    /// The read of a wide step, if this is its origin.
+    pub(crate) fn key_read(&mut self) -> Option<&mut KeyRead> {
+        let Self::Wide(receiver) = self else { return None };
+        let WideReceiver::Step(_, WideCall::Read(read)) = &mut **receiver else { return None };
+        Some(read)
     }
 
     /// The node whose copy a wide step's read must include.

@@ -63,10 +63,11 @@ pub(super) const ORDERED: [(Change, Change); 11] = {
     ]
 };
 
-/// The further pairs that keep their order where a fenced step can serve several slots.
-pub(super) const ORDERED_IN_RUNS: [(Change, Change); 6] = {
+/// The further pairs that keep their order with `pipeline_order=full`, unless the levels are weak.
+pub(super) const FULLY_ORDERED: [(Change, Change); 7] = {
     use Change::{Acquire, Increment, Release, Set};
     [
+        (Set, Set),
         (Increment, Set),
         (Set, Increment),
         (Increment, Increment),

@@ -7,9 +7,11 @@
 //! - **Across slots**, a pipeline makes two changes whose order is promised. Another client reads the second key until it
 //!   has changed, and then reads the first key. If the first change is acknowledged, that read must show it.
 //! - That client pipelines its reads. Once one of them has shown the change, all later ones must show it too.
+//! - `sequences` has the checks of longer pipelines, and of two clients that each set a flag and read the other one.
 //! - **A blocked pop** takes its first key if that key has received elements no later than its second key.
 
 mod cases;
+mod sequences;
 
 use std::rc::Rc;
 
@@ -17,7 +19,7 @@ use moim_commands::Reply;
 use moim_core::quorum::Level;
 use moim_router::PipelineOrder;
 
-use self::cases::{Change, ORDERED, ORDERED_IN_RUNS};
+use self::cases::{Change, FULLY_ORDERED, ORDERED};
 use super::World;
 use super::clients::namespace;
 use super::queues::FAULTS;
@@ -40,30 +42,31 @@ type Verdict<T = ()> = Result<T, (Property, String)>;
 struct Act<'world> {
     world: &'world mut World,
     random: Random,
-    /// Whether every update keeps its order across slots.
-    orders_updates: bool,
+    /// Whether every command keeps its order across slots.
+    is_fully_ordered: bool,
 }
 
 impl World {
     /// Plays the act on a cluster that is at rest.
     pub(crate) fn play_pipelines(&mut self, mut random: Random) -> Verdict {
-        // The router forms no runs in a namespace with `n=1`.
-        let orders_updates = self.plan.is_fenced_throughout()
-            && (self.plan.shape.n > 1 || self.plan.is_small())
-            && self.routers.settings.pipeline_order == PipelineOrder::Update;
+        let is_fully_ordered = self.plan.is_fenced_throughout()
+            && self.routers.settings.pipeline_order == PipelineOrder::Full;
         if self.plan.regional.is_none() {
             self.plan.nemesis.faults = FAULTS.into_iter().filter(|_| random.chance(600)).collect();
         }
         self.begin_faults();
         let rounds =
             if self.plan.regional.is_some() { self.budget / OPERATIONS_PER_ROUND } else { ROUNDS };
-        let mut act = Act { world: self, random, orders_updates };
+        let mut act = Act { world: self, random, is_fully_ordered };
         for round in 0..rounds {
             if let (Some(writer), Some(observer)) = (act.connect(), act.connect()) {
                 act.check_within_slot(round, &writer)?;
                 act.check_across_slots(round, &writer, &observer)?;
-                if round.is_multiple_of(3) {
-                    act.check_priority(round, &writer, &observer)?;
+                match round % 3 {
+                    _ if !is_fully_ordered => {}
+                    0 => act.check_priority(round, &writer, &observer)?,
+                    1 => act.check_prefix(round, &writer, &observer, |_| {})?,
+                    _ => act.check_flags(round, [&writer, &observer])?,
                 }
             }
             // A regional run needs the time for several faults, one after the other.
@@ -71,6 +74,16 @@ impl World {
             act.world.run_until(act.random.delay(usual_us, 300_000), |_| false);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+impl World {
+    /// Checks the order of a pipeline whose server crashes while it runs.
+    pub(crate) fn crash_during_pipeline(&mut self, round: usize, random: Random) -> Verdict {
+        let mut act = Act { world: self, random, is_fully_ordered: true };
+        let [writer, observer] = [0, 1].map(|node| act.connect_to(node).expect("the node runs"));
+        act.check_prefix(round, &writer, &observer, |world| world.crash_now(0, false))
     }
 }
 
@@ -143,11 +156,11 @@ impl Act<'_> {
         writer: &RedisConnection,
         observer: &RedisConnection,
     ) -> Verdict {
-        let is_in_run = self.orders_updates && self.random.chance(500);
-        let pairs = if is_in_run { &ORDERED_IN_RUNS[..] } else { &ORDERED[..] };
+        let needs_full_order = self.is_fully_ordered && self.random.chance(500);
+        let pairs = if needs_full_order { &FULLY_ORDERED[..] } else { &ORDERED[..] };
         let (first, second) = *self.random.pick(pairs);
         // Only a long run takes a wide step, and it replies early only at the default level.
-        let is_long = self.orders_updates && self.random.chance(500);
+        let is_long = self.is_fully_ordered && self.random.chance(500);
         let others = (0..if is_long { 6 } else { 0 }).map(|it| format!("incr other{it}")).collect();
         if is_long && self.random.chance(700) {
             writer.set_write_level(None);
@@ -186,7 +199,7 @@ impl Act<'_> {
         writer: &RedisConnection,
         observer: &RedisConnection,
     ) -> Verdict {
-        let Some(older) = self.connect_to(observer.node).filter(|_| self.orders_updates) else {
+        let Some(older) = self.connect_to(observer.node) else {
             return Ok(());
         };
         let pop = [format!("blpop urgent{round} normal{round} 2")];

@@ -62,7 +62,7 @@ pub(crate) struct Routers {
 impl Default for Routers {
     fn default() -> Self {
         let settings = Settings {
-            pipeline_order: PipelineOrder::Update,
+            pipeline_order: PipelineOrder::Full,
             query_bytes_max: 64 << 20,
             output_bytes_max: 64 << 20,
             buffers_bytes_max: 1 << 30,

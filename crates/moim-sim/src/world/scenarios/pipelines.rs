@@ -5,7 +5,7 @@ use moim_core::NamespaceId;
 use moim_protocol::mutations::Mutation;
 use moim_protocol::rule::Safeguard;
 
-use super::{SECOND_US, founded_in_shards, founded_with, founded_with_spare, wait};
+use super::{SECOND_US, founded_in_shards, founded_with, founded_with_spare, poll, wait};
 use crate::check::Property;
 use crate::profile::Profile;
 use crate::random::Random;
@@ -17,14 +17,16 @@ fn without(rule: Safeguard, seed: u64) -> World {
 }
 
 #[test]
-fn the_act_notices_an_overtaken_update_and_a_pop_of_the_wrong_key() {
+fn the_act_notices_an_overtaken_command_and_a_pop_of_the_wrong_key() {
     for (rule, words) in [
-        (Safeguard::OrderedUpdates, "only the second change"),
+        (Safeguard::OrderedCommands, "only the second change"),
+        (Safeguard::OrderedCommands, "is no prefix"),
+        (Safeguard::OrderedCommands, "neither client"),
         (Safeguard::KeyPriority, "blocked pop"),
     ] {
         let play = |seed| without(rule, seed).play_pipelines(Random::new(seed)).err();
         // Unordered pushes can also make a pop take the wrong key.
-        let noticed = (1..20).filter_map(play).find(|(_, what)| what.contains(words));
+        let noticed = (1..40).filter_map(play).find(|(_, what)| what.contains(words));
         let (property, what) = noticed.expect("no run has noticed the mutation");
         assert_eq!(property, Property::ConnectionsKeepOrder, "{what}");
     }
@@ -36,7 +38,48 @@ fn pipelines_keep_their_order_in_one_group_and_across_groups() {
         let mut world = founded_with_spare(1, nodes);
         world.play_pipelines(Random::new(1)).unwrap();
         assert!(world.tally["pipelines checked across slots"] > 5, "{:?}", world.tally);
-        assert!(world.tally["priorities of pops checked"] > 1, "{:?}", world.tally);
+        for name in ["priorities of pops checked", "prefixes checked", "pairs of flags checked"] {
+            assert!(world.tally[name] > 1, "{:?}", world.tally);
+        }
+    }
+}
+
+#[test]
+fn the_stored_commands_of_a_crashed_server_are_a_prefix() {
+    for nodes in [3, 6] {
+        let mut world = founded_with_spare(1, nodes);
+        for round in 0..8 {
+            world.crash_during_pipeline(round, Random::new(round as u64)).unwrap();
+            world.start(0);
+            assert!(poll(&mut world, 30, World::is_ready), "{}", world.unready());
+        }
+        assert!(world.tally["prefixes checked"] >= 8, "{:?}", world.tally);
+    }
+}
+
+#[test]
+fn a_short_pipeline_locks_no_slot_beside_dead_servers_or_a_popular_key() {
+    let mut world = founded_with_spare(1, 6);
+    let connections = [0, 1, 2].map(|node| world.connect(node, NamespaceId(0)).unwrap());
+    let run = |world: &mut World| {
+        for (client, connection) in connections.iter().enumerate() {
+            let sets = (0..15).map(|key| format!("set {client}:{key} v"));
+            let lines: Vec<_> = std::iter::once("get popular".to_owned()).chain(sets).collect();
+            world.send_commands(connection, &lines);
+        }
+        wait(world, SECOND_US);
+        let replies = connections.iter().flat_map(|it| std::iter::from_fn(|| it.receive()));
+        let errors: Vec<_> =
+            replies.map(|it| matches!(it, Received::Reply(it) if it.is_error())).collect();
+        assert_eq!(errors.len(), 48);
+        errors.into_iter().filter(|&it| it).count()
+    };
+    assert_eq!(run(&mut world), 0);
+    (3..6).for_each(|node| world.crash_now(node, false));
+    wait(&mut world, 10 * SECOND_US);
+    assert!((1..48).contains(&run(&mut world)));
+    for stats in world.nodes().map(moim_protocol::NodeApi::stats) {
+        assert_eq!((stats.wide_delegations, stats.locked_slots), (0, 0));
     }
 }
 

@@ -104,7 +104,7 @@ fn the_check_of_pipelines_notices_a_transaction_that_is_overtaken() {
     let is_caught =
         |&seed: &u64| play(seed, PipelineOrder::Slot) == Err(Property::ConnectionsKeepOrder);
     let seed = (1..40).find(is_caught).expect("no run has noticed the wrong order");
-    let tally = play(seed, PipelineOrder::Transaction).unwrap();
+    let tally = play(seed, PipelineOrder::Full).unwrap();
     assert!(tally["pipelines checked within a slot"] > 5, "{tally:?}");
     assert!(tally["pipelines checked across slots"] > 5, "{tally:?}");
 }

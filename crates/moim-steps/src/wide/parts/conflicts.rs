@@ -3,7 +3,7 @@
 //! A request that keeps losing its keys locks them first, so that it cannot starve. The other requests of its step try again
 //! in smaller steps.
 //!
-//! Locking all slots is the last resort of a long pipeline. It first moves to the coordinator of
+//! A short pipeline returns to the router after one conflict (`returning`). Locking all slots is the last resort of a long pipeline. It first moves to the coordinator of
 //! all competing pipelines. It then locks its hot keys (`hot_keys`), and then gets shorter.
 
 use std::collections::BTreeMap;
@@ -73,6 +73,14 @@ impl Wide {
                 self.queue_work(Work { step_works_max, ..work }, cx);
                 continue;
             };
+            if work.is_short_pipeline() {
+                for key in work.keys.iter().filter(|&key| conflicts.contains_key(key)) {
+                    self.contested.add(work.key_hash(key), cx.state);
+                }
+                cx.state.stats.wide_conflicts += 1;
+                self.return_work(work, cx);
+                continue;
+            }
             work.conflicts += match holder {
                 Some(_) if awaits_its_turn(&work, cx.state) => 0,
                 _ => 1,
@@ -104,7 +112,7 @@ impl Wide {
         conflicts: &BTreeMap<Bytes, Option<NodeId>>,
         state: &NodeState,
     ) {
-        self.delegations.note_competition(work, state);
+        self.delegations.note_competition(work, conflicts.keys(), state);
         if work.conflicts >= HOT_CONFLICTS {
             for (key, _) in conflicts.iter().filter(|(_, holder)| holder.is_none()) {
                 self.contested.add(work.key_hash(key), state);

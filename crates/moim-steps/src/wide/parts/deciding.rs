@@ -49,6 +49,9 @@ impl Wide {
                 cx.state.publish_ticketed(outcome);
             }
         } else {
+            if verdict == Verdict::Committed {
+                self.note_commit(step, cx.state);
+            }
             self.answer_works(step, verdict == Verdict::Committed, cx);
         }
     }

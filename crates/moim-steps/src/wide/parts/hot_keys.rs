@@ -70,7 +70,7 @@ impl Work {
     }
 
     /// Drops the last programs of a pipeline. The router sends them again.
-    pub(super) fn shorten(&mut self) {
+    pub(in crate::wide) fn shorten(&mut self) {
         if let Action::Pipeline(programs) = &mut self.request.action {
             programs.truncate(SHORTENED_MIN.max(programs.len() / DIVISOR));
             let named: BTreeSet<_> = programs.iter().flat_map(|it| &it.keys).collect();
@@ -90,6 +90,10 @@ impl Contested {
             return work.conflicts >= PIPELINE_CONFLICTS_MAX;
         }
         work.conflicts >= CONFLICTS_MAX || (!work.facts.is_bulk && self.has_any(hashes))
+    }
+
+    pub(in crate::wide) fn has_key_of(&self, work: &Work) -> bool {
+        !self.0.is_empty() && work.keys.iter().any(|key| self.0.contains_key(&work.key_hash(key)))
     }
 
     fn has_any(&self, hashes: &[u64]) -> bool {

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use moim_commands::program::Access;
-use moim_commands::{Edit, Kind, NewValue};
+use moim_commands::{Edit, Kind, MoreKeys, NewValue, table};
 use moim_core::NodeId;
 use moim_core::hidden::is_hidden;
 use moim_core::maps::VecMap;
 use moim_core::merkle::Place;
 use moim_core::ring::Slot;
+use moim_protocol::program::Program;
 use moim_protocol::route::{Reason, Size};
 use moim_protocol::scope::GroupId;
 use moim_replication::quorums::WideCall;
@@ -19,9 +20,18 @@ use moim_state::node_state::NodeState;
 
 use super::bulk::{Anchors, Bulk};
 use super::state::{Parts, PartsPhase, SentPart};
-use crate::wide::step::Step;
+use crate::wide::step::{Source, Step};
 use crate::wide::transaction::Phase;
 use crate::wide::work::{Mode, Work};
+
+/// Whether a program uses no keys except those that it names. A script, `SORT` and a flush find others.
+fn names_all_keys(program: &Program) -> bool {
+    let has_patterns = |it: MoreKeys| matches!(it, MoreKeys::Patterns | MoreKeys::SortStore);
+    let mut commands = program.code.commands.iter().filter_map(|it| table::find(it.borrow()));
+    !program.code.is_transaction
+        && !program.has_script()
+        && !commands.any(|it| has_patterns(it.more_keys))
+}
 
 impl Step {
     /// Whether the step's programs need not read their keys.
@@ -32,7 +42,26 @@ impl Step {
         programs.all(|it| {
             it.access() == Access::Overwrite
                 || (needs_only_count && it.code.caller.is_none() && it.is_bulk())
-        }) && !state.notifier(self.txn.terms.namespace).is_some_and(|it| it.classes.need_reads())
+        }) && !self.notifies_about_reads(state)
+    }
+
+    /// The keys that the step need not read, because all programs that use them only overwrite them.
+    pub(in crate::wide) fn overwritten_keys(&self, state: &NodeState) -> BTreeSet<Bytes> {
+        let programs = || self.works.iter().flat_map(Work::programs);
+        let overwrites = |it: &&Program| it.access() == Access::Overwrite && it.watched.is_empty();
+        let mut keys: BTreeSet<_> =
+            programs().filter(overwrites).flat_map(|it| &it.keys).cloned().collect();
+        if keys.is_empty() || self.notifies_about_reads(state) || !programs().all(names_all_keys) {
+            return BTreeSet::new();
+        }
+        for key in programs().filter(|it| !overwrites(it)).flat_map(|it| &it.keys) {
+            keys.remove(key);
+        }
+        keys
+    }
+
+    fn notifies_about_reads(&self, state: &NodeState) -> bool {
+        state.notifier(self.txn.terms.namespace).is_some_and(|it| it.classes.need_reads())
     }
 
     /// The keys of the streams among some edits.
@@ -119,6 +148,7 @@ impl Step {
 
     fn expected(&self, key: &Bytes) -> Expected {
         match self.keys.get(key) {
+            Some(read) if read.source == Source::Unread => Expected::Unread,
             Some(read) if !self.is_blind() || is_hidden(key) => Expected::of(read.header.as_ref()),
             _ => Expected::Unread,
         }

@@ -499,11 +499,13 @@ fn a_delegated_request_does_not_run_after_its_timeout() {
 fn a_read_without_locks_does_not_see_a_part_of_a_step() {
     let scenario: Scenario = |it, [_, b, c, ..]| {
         let is_slow = |it: &Message| {
-            u64::from(matches!(it, Message::Read { key, .. } if key.starts_with(b"{s"))) * 150 * MS
+            let is_second = matches!(it, Message::Read { key, .. } if key.starts_with(b"{s"));
+            u64::from(is_second || matches!(it, Message::Copies(..))) * 150 * MS
         };
         it.act.world.network.delay_by(is_slow);
         let look = it.begin(b, "get HOME;get SECOND");
-        it.wait(10 * MS);
+        // The joint read is late by then, so each key has an ordinary read.
+        it.wait(80 * MS);
         it.pause(b, true);
         it.act.world.network.delay_by(|_| 0);
         it.expect(c, BOTH, "1;1")?;
