@@ -8,6 +8,7 @@
     make bench ARGS="--ycsb"                       YCSB beside Cassandra, Kvrocks and Valkey: 15 minutes
     make bench ARGS="--sessions"                   disk writes of sessions, and a check of `moim plan`: five minutes
     make bench ARGS="--commands"                   every family of commands, beside Valkey and Kvrocks: about half an hour
+    make bench ARGS="--pipelines"                  pipelines on three, five and nine servers: five minutes
 
 The default benchmark is --mix. Add --help to a benchmark's flag for its options, as in ARGS="--mix --help".
 With --document, a benchmark writes its tables into the manual. An interrupted run resumes, unless the program has changed.
@@ -17,6 +18,7 @@ about 10 %, while throughput can vary by a factor of two.
 """
 import sys
 
+import pipelines
 import commands.command, failures.command, mix.command, regions.command, sessions.command, ycsb.command
 from processes import Trouble, leave_on_signals
 
@@ -24,7 +26,8 @@ from processes import Trouble, leave_on_signals
 def main():
     leave_on_signals()
     for flag, benchmark in (("--failures", failures.command), ("--regions", regions.command), ("--ycsb", ycsb.command),
-                            ("--sessions", sessions.command), ("--commands", commands.command), ("--mix", mix.command)):
+                            ("--sessions", sessions.command), ("--commands", commands.command), ("--pipelines", pipelines),
+                            ("--mix", mix.command)):
         if flag in sys.argv:
             return benchmark.main(sys.argv[1:])
     if "--help" in sys.argv or "-h" in sys.argv:

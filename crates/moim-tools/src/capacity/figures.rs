@@ -45,6 +45,12 @@ pub(super) fn busy_shares() -> Vec<(f64, f64)> {
     std::iter::once((0.0, 0.0)).chain(shares).collect()
 }
 
+/// The CPU time of a session's command in a pipeline, in microseconds on three, five and nine servers. The first three
+/// are for plain clients, and the others for cluster clients.
+pub(super) fn pipelined_us() -> Option<[f64; 6]> {
+    lines("pipelined_us").next()
+}
+
 pub(super) fn simulated() -> Option<Simulated> {
     let [requests_per_node, healthy_p99_ms, failing_p99_ms] = lines("simulated").next()?;
     Some(Simulated { requests_per_node, healthy_p99_ms, failing_p99_ms })
@@ -85,6 +91,15 @@ pub(super) mod tests {
         leased.into_iter().collect()
     }
 
+    fn pipelines(page: &str) -> Vec<String> {
+        let row = |clients| {
+            rows(page, &[&format!("sessions, 16 commands at a time: {clients}")]).remove(0)
+        };
+        let costs =
+            ["plain", "cluster"].map(|clients| row(clients)[..3].join(" ").replace(',', ""));
+        vec![format!("pipelined_us {}", costs.join(" "))]
+    }
+
     fn large_clusters(page: &str) -> Vec<String> {
         let mut lines = Vec::new();
         let setting = |name| rows(page, &[name]).first().map(|row| row[0].parse::<f64>().unwrap());
@@ -113,6 +128,7 @@ pub(super) mod tests {
     fn the_reference_figures_are_those_of_the_manual() {
         let lines = [
             leases(&read("docs/performance.md")),
+            pipelines(&read("docs/performance.md")),
             large_clusters(&read("docs/internals/large-clusters.md")),
             capacities(&read("docs/internals/large-clusters.md")),
         ];

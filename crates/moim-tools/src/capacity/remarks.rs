@@ -3,7 +3,7 @@
 use moim_runtime::config::offered_shards;
 
 use super::amount::{show, show_bytes, show_count, show_seconds, show_share};
-use super::figures::Simulated;
+use super::figures::{self, Simulated};
 use super::growth::Growth;
 use super::model::{Model, Usage};
 use super::report::Answer;
@@ -153,6 +153,15 @@ impl Answer {
             let how =
                 if self.is_own_measurement { "in your runs" } else { "on three to nine nodes" };
             rows.push(("measured", format!("CPU time, {how}")));
+            if let Some(costs) = figures::pipelined_us() {
+                let [plain, cluster] = [&costs[..3], &costs[3..]]
+                    .map(|it| format!("{}, {} and {} µs", it[0], it[1], it[2]));
+                let text = format!(
+                    "a pipelined command of a session on 3, 5 and 9 servers: {plain} with plain clients, {cluster} with cluster clients; \
+                     this plan assumes lone commands, or pipeline_order=slot"
+                );
+                rows.push(("measured", text));
+            }
             if self.usage.capacity_used.is_some() {
                 rows.push((
                     "simulated",
