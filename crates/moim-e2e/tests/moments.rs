@@ -434,6 +434,20 @@ fn a_pipeline_follows_a_swap_of_its_database() -> Result<()> {
     })
 }
 
+#[test]
+#[ignore = "long"]
+fn a_copy_does_not_wait_for_its_own_hold_after_a_swap() -> Result<()> {
+    let cluster = &Cluster::start_with(3, Server::long_timeouts)?;
+    let mut clients = Clients::connect(cluster, &[1, 2], "0")?;
+    let [copier, swapper, ..] = &mut clients.0[..] else { bail!("too few clients") };
+    copier.expect(&["SET", "key", "value"])?;
+    copier.expect(&["COPY", "key", "key", "DB", "7"])?;
+    beside(
+        || copier.expect(&["COPY", "key", "key", "DB", "7", "REPLACE"]).map(drop),
+        || (0..8).try_for_each(|_| swapper.expect(&["SWAPDB", "0", "7"]).map(drop)),
+    )
+}
+
 fn check_moments(count: u16, presets: &[&str], rounds: usize, keys: usize) -> Result<()> {
     let cluster = Cluster::start_with(count, Server::long_timeouts)?;
     let servers = cluster.founders();

@@ -60,6 +60,8 @@ fn check(servers: u16, shards: u16, rounds: u64) -> Result<()> {
     cluster.configure_all(|server| {
         server.long_timeouts();
         server.serve_memcached();
+        server.flag("--namespace", "1:mode=consistent");
+        server.flag("--namespace", "2:n=1,r=1,w=1");
     });
     cluster.start_founders()?;
     cluster.await_all_up(&cluster.founders())?;
@@ -71,6 +73,26 @@ fn check(servers: u16, shards: u16, rounds: u64) -> Result<()> {
         watch(&mut reader, &name, length, rounds, |number| {
             send(&mut writer, &sets(&name, length, number))?;
             numbers(&mut writer, length).map(drop)
+        })?;
+    }
+
+    step!("the order also holds where a run locks its slots");
+    for database in ["1", "2", "0"] {
+        for client in [&mut writer, &mut reader] {
+            client.expect(&["SELECT", database])?;
+        }
+        watch(&mut reader, "locked", 40, rounds / 5, |number| {
+            send(&mut writer, &sets("locked", 40, number))?;
+            numbers(&mut writer, 40).map(drop)
+        })?;
+    }
+
+    step!("all commands run although their client closes without reading");
+    for length in [20, 300] {
+        let name = format!("unread{length}");
+        send(&mut cluster.redis(1)?, &sets(&name, length, 1))?;
+        wait_until("the last key is written", || {
+            Ok(ensure_prefix(&mut reader, &name, length)?[0] == 1)
         })?;
     }
 

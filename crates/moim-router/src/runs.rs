@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use moim_core::quorum::Level;
 use moim_protocol::api::Action;
 use moim_protocol::namespace::{Namespace, NamespaceOrder};
-use moim_protocol::route::{self, Facts, Kind, Reason, Spread, choose};
+use moim_protocol::route::{Facts, Kind, Reason, Route, Spread, choose};
 use moim_protocol::rule::Safeguard;
 
 use crate::dispatch::Queued;
@@ -21,6 +21,9 @@ use crate::{Connection, Job, PipelineOrder, Role};
 
 /// Up to this many writes are cheaper in phases than in a step across groups.
 const PHASED_WRITES_MAX: usize = 5;
+
+/// The same where a step locks each of its slots: in a consistent namespace, and with single copies on several servers.
+const UNLOCKED_WRITES_MAX: usize = 16;
 
 /// Fewer neighbouring reads go singly.
 const READS_MIN: usize = 3;
@@ -187,16 +190,7 @@ impl Connection {
 
     /// The facts about an update across slots at a job's levels, if one request may have jobs of several slots.
     fn facts_for_batches(&self, Job { request, .. }: &Job) -> Option<Facts> {
-        let has_wide_steps =
-            |policy: &Namespace| policy.has_wide_steps() && !policy.is_consistent();
-        if !self
-            .router
-            .node
-            .namespaces(|all| all.get(request.namespace).is_some_and(has_wide_steps))
-        {
-            return None;
-        }
-        self.facts_across_slots(request, Kind::Update)
+        self.may_span(request.namespace).then(|| self.facts_across_slots(request, Kind::Update))?
     }
 
     /// The number of jobs that form a run, unless phases are better. The last reads are cheaper outside its step.
@@ -206,13 +200,10 @@ impl Connection {
         facts: &Facts,
     ) -> Option<usize> {
         let is_weak = facts.w.is_some_and(|it| facts.replication.is_weak(it));
-        // Without fenced steps, or with single copies on several servers, each run would lock its slots.
-        let has_runs = !is_weak
-            && matches!(
-                choose(facts),
-                route::Route::Group | route::Route::Parts | route::Route::Locks(Reason::Level)
-            );
-        let has_one_group = facts.spread == Spread::OnlyGroup;
+        let route = choose(facts);
+        let has_runs = matches!(route, Route::Group | Route::Parts | Route::Locks(_)) && !is_weak;
+        let locks_slots = route == Route::Locks(Reason::Namespace);
+        let has_one_group = facts.spread == Spread::OnlyGroup && !locks_slots;
         self.jobs_per_run.set(match () {
             () if !has_runs => 0,
             () if has_one_group => GROUP_RUN_JOBS,
@@ -232,7 +223,7 @@ impl Connection {
             let (at, first) = phases.next()?;
             (at > 0 && first.job.is_program()) || phases.next().is_some()
         } else {
-            phases.nth(PHASED_WRITES_MAX).is_some()
+            phases.nth(if locks_slots { UNLOCKED_WRITES_MAX } else { PHASED_WRITES_MAX }).is_some()
         };
         writes.take_while(|_| is_run).last().map(|(at, _)| at + 1)
     }

@@ -126,12 +126,17 @@ impl Job {
     }
 }
 
-/// Whether a request has a program on several slots.
+/// Whether the programs of a request have keys in several slots.
 #[inline]
 pub(crate) fn is_wide(action: &Action) -> bool {
     match action {
         Action::Run(program) => program.spans_slots(),
-        Action::Pipeline(programs) => programs.iter().any(Program::spans_slots),
+        Action::Pipeline(programs) => {
+            let slot_of = |it: &Program| it.keys.first().map(|key| Slot::of_key(key));
+            let is_elsewhere =
+                |it: &Program| it.code.may_span && slot_of(it) != slot_of(&programs[0]);
+            programs.iter().any(|it| it.spans_slots() || is_elsewhere(it))
+        }
         _ => false,
     }
 }

@@ -540,10 +540,17 @@ impl Worker {
         while !self.output.is_empty() || self.take_next_replies() {
             let (stream, is_suspect) = (&mut self.stream, self.connection.is_reclaimed.get());
             let written = self.output.write(|parts| {
-                match Pin::new(&mut *stream).poll_write_vectored(context, parts) {
+                let written = match Pin::new(&mut *stream).poll_write_vectored(context, parts) {
                     Poll::Ready(written) => written,
                     Poll::Pending if is_suspect => stream.write_directly(parts),
                     Poll::Pending => Err(ErrorKind::WouldBlock.into()),
+                };
+                // The commands of a client that has closed still run, and their replies are dropped. The input ends by itself.
+                match written.as_ref().map_err(std::io::Error::kind) {
+                    Err(ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
+                        Ok(parts.iter().map(|it| it.len()).sum())
+                    }
+                    _ => written,
                 }
             });
             match written {

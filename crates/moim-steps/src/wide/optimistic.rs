@@ -90,6 +90,8 @@ impl Step {
 impl Wide {
     /// Ends or repeats an optimistic step that has read its keys again.
     pub(super) fn end_verification(&mut self, step: &mut Step, cx: &mut Cx<'_>) {
+        let has_awaited_lock = !step.verification().awaited.is_empty();
+        step.works.iter_mut().for_each(|work| work.has_awaited_lock |= has_awaited_lock);
         let changed = step.verification().changed.first().map(|key| (key.clone(), Denial::Changed));
         if changed.is_some() && step.denied.is_empty() && step.verification().tries < TRIES_MAX {
             step.txn.enter(Phase::Reading);

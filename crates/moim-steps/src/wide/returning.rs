@@ -20,12 +20,14 @@ use super::step::Step;
 use super::work::{Sender, Work};
 
 impl Work {
-    /// Whether the request is a pipeline across slots that no other coordinator has seen.
+    /// Whether the request is a pipeline across slots that no other coordinator has seen. Reads that have met locks stay together,
+    /// because each lone read would wait for another step.
     pub(super) fn may_return(&self) -> bool {
         matches!((&self.sender, &self.request.action), (Sender::Client(_), Action::Pipeline(_)))
             && self.programs().len() > 1
             && self.facts.spread != Spread::Slot
             && self.receipt.is_none()
+            && !self.has_awaited_lock
     }
 
     pub(super) fn is_short_pipeline(&self) -> bool {

@@ -77,6 +77,8 @@ pub(crate) struct Work {
     pub(super) hot_keys: BTreeSet<Bytes>,
     /// Whether it has waited for a key of another step of this node.
     pub(super) was_blocked: bool,
+    /// Whether it only reads, and has waited for a lock while it read its keys again.
+    pub(super) has_awaited_lock: bool,
     /// How often it may still be delegated.
     pub(super) delegations_left: u8,
     pub(super) failures: u8,
@@ -126,6 +128,7 @@ impl Work {
         Self {
             sender,
             was_blocked: false,
+            has_awaited_lock: false,
             patience: if request.timeout_ms.is_none() && state.keeps(WideRule::Patience) {
                 FAILURES_MAX
             } else {
