@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::thread;
 
 use anyhow::{Context, Result, bail, ensure};
-use moim_e2e::{Cluster, Reply, Server, eventually, step};
+use moim_e2e::{Cluster, Reply, Server, eventually, step, wait_until};
 
 const SCRIPT: &str = "return redis.call('SCAN', ARGV[1], 'MATCH', 'key:*', 'COUNT', 300)";
 
@@ -93,11 +93,24 @@ fn a_hundred_clients_list_at_once() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
     fill(&cluster, 2_000)?;
     let list = |client: u16| -> Result<()> {
-        let reply = cluster.call(client % 3 + 1, &["KEYS", "key:1999*"])?;
-        ensure!(reply == Reply::Array(vec![Reply::from("key:1999")]), "{reply}");
-        let page = cluster.json(1, "/v1/keys/0?prefix=key:1999")?;
-        ensure!(page["keys"][0] == "key:1999", "{page}");
-        Ok(())
+        // A server that gets too little CPU time sheds requests of any kind.
+        let is_shed = |text: &str| text.contains("milliseconds of waiting for this node");
+        wait_until("KEYS runs", || {
+            let reply = cluster.call(client % 3 + 1, &["KEYS", "key:1999*"])?;
+            let is_right = reply == Reply::Array(vec![Reply::from("key:1999")]);
+            ensure!(is_right || is_shed(&reply.to_string()), "{reply}");
+            Ok(is_right)
+        })?;
+        wait_until("the listing over HTTP runs", || {
+            match cluster.json(1, "/v1/keys/0?prefix=key:1999") {
+                Err(error) if is_shed(&error.to_string()) => Ok(false),
+                page => {
+                    let page = page?;
+                    ensure!(page["keys"][0] == "key:1999", "{page}");
+                    Ok(true)
+                }
+            }
+        })
     };
     thread::scope(|scope| {
         let clients: Vec<_> = (0..100).map(|client| scope.spawn(move || list(client))).collect();

@@ -42,7 +42,11 @@ impl Connection {
                 connection.batch_jobs_max.set(SHORT_PIPELINE_MAX);
                 connection.send_singly(lane, batch, None);
             }
-            Outcome::Failed(failure) if connection.has_several_slots(&batch) => {
+            // A plain request may succeed where a step cannot.
+            Outcome::Failed(failure)
+                if connection.has_several_slots(&batch)
+                    || !batch.iter().all(|it| it.job.is_program()) =>
+            {
                 connection.send_singly(lane, batch, Some((failure, sent)));
             }
             failed => {

@@ -86,7 +86,7 @@ pub(super) mod tests {
     }
 
     fn leases(page: &str) -> Vec<String> {
-        let costs = rows(page.split("<!-- costs: ").nth(1).unwrap(), &["GET"]);
+        let costs = rows(page.split("<!-- commands: ").nth(1).unwrap(), &["GET"]);
         let leased = costs.first().map(|row| format!("leased_us {} {}", row[0], row[1]));
         leased.into_iter().collect()
     }
