@@ -121,7 +121,7 @@ def main(arguments: list[str]) -> None:
     parser = saved_run.parser("pipelines", __doc__)
     parser.add_argument("--servers", type=int, nargs="+", default=[3, 5, 9])
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=0.7, help="of each run")
+    parser.add_argument("--seconds", type=float, default=0.5, help="of each run")
     options = parser.parse_args(arguments)
     results = saved_run.results("pipelines", options)
     costs = {it["servers"]: it["found"] for it in results.records if it["kind"] == "size" and not options.fresh}
