@@ -9,6 +9,7 @@ use moim_protocol::api::Action;
 use moim_state::node_state::{NodeState, Timer};
 
 use super::parts::state::PartsPhase;
+use super::queue::Gathering;
 use super::state::Wide;
 use super::step::{Protocol, Step};
 use super::transaction::Phase;
@@ -22,18 +23,6 @@ const STEP_MS_MAX: u64 = 250;
 
 /// A finish waits at most this many milliseconds.
 const FINISH_WAIT_MS: u64 = 2;
-
-/// The steps of pipelines, by number.
-#[derive(Debug, Default)]
-pub(super) struct Gathering {
-    /// The steps for which short pipelines may have to wait.
-    pub(super) running: Vec<u64>,
-    /// The committed steps whose finishes wait.
-    pub(super) finishing: Vec<u64>,
-    /// The end of that wait, and the time of the last commit of pipelines.
-    until_mono_ms: u64,
-    committed_mono_ms: Option<u64>,
-}
 
 impl Work {
     fn is_pipeline(&self) -> bool {

@@ -26,6 +26,18 @@ pub(super) struct Queue {
     pub(super) blocked_keys: BTreeSet<u64>,
 }
 
+/// The steps of pipelines, by number.
+#[derive(Debug, Default)]
+pub(super) struct Gathering {
+    /// The steps for which short pipelines may have to wait.
+    pub(super) running: Vec<u64>,
+    /// The committed steps whose finishes wait.
+    pub(super) finishing: Vec<u64>,
+    /// The end of that wait, and the time of the last commit of pipelines.
+    pub(super) until_mono_ms: u64,
+    pub(super) committed_mono_ms: Option<u64>,
+}
+
 impl Queue {
     pub(super) fn len(&self) -> usize {
         self.new.len()

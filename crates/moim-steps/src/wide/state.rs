@@ -13,10 +13,9 @@ use moim_state::locks::parts::PartId;
 use moim_state::node_state::{NodeState, Timer};
 
 use super::delegation::Delegations;
-use super::gathering::Gathering;
 use super::parts::hot_keys::Contested;
 use super::probes::Watches;
-use super::queue::Queue;
+use super::queue::{Gathering, Queue};
 use super::recovery::{Goal, Recovery};
 use super::step::Step;
 use super::transaction::Transaction;
