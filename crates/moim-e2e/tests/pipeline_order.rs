@@ -127,8 +127,12 @@ fn check(servers: u16, shards: u16, rounds: u64) -> Result<()> {
         });
         ensure!(one?[1] + other?[1] > 0, "neither client has found a flag in round {round}");
     }
+    kill_during_a_pipeline(&cluster, servers)
+}
 
+fn kill_during_a_pipeline(cluster: &Cluster, servers: u16) -> Result<()> {
     step!("after a kill, the stored commands are a prefix");
+    let mut reader = cluster.redis(servers)?;
     let lines = sets("killed", 20_000, 1);
     let mut sender = moim_e2e::redis::connect(cluster.addresses(1).redis)?;
     let sending = thread::spawn(move || {

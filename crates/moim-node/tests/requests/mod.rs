@@ -112,11 +112,7 @@ impl World {
                 };
                 inspection.copies.into_iter().map(copy).collect::<Vec<_>>().join(", ")
             }
-            Outcome::Keys(page) => {
-                let keys: Vec<_> =
-                    page.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect();
-                format!("{keys:?}")
-            }
+            Outcome::Keys(page) => names(&page.keys),
             Outcome::Counts(page) => {
                 let values = page.partitions.iter().flat_map(|partition| &partition.slices);
                 let values = values.map(|(_, count)| count).sum::<u64>();
@@ -239,10 +235,7 @@ impl World {
                 let watched = option("watched").map(|key| (bytes(key), self.watched[key].clone()));
                 Action::Run(Box::new(programs::parse(words[0], &words[2..], watched)))
             }
-            "get-each" | "get-at-once" => Action::GetEach(
-                moim_commands::OwnedArguments::of(&words[2..]),
-                words[0] == "get-at-once",
-            ),
+            "get-each" | "get-at-once" => get_each(words),
             "peek" => Action::Peek,
             "idle" => Action::Idle,
             "inspect" => Action::Inspect,
@@ -281,6 +274,14 @@ impl World {
         };
         self.request(node, request)
     }
+}
+
+fn get_each(words: &[&str]) -> Action {
+    Action::GetEach(moim_commands::OwnedArguments::of(&words[2..]), words[0] == "get-at-once")
+}
+
+fn names(keys: &[Bytes]) -> String {
+    format!("{:?}", keys.iter().map(|key| String::from_utf8_lossy(key)).collect::<Vec<_>>())
 }
 
 /// Parses a value in a script. `a*9` means `a` repeated nine times.

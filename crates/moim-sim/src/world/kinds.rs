@@ -141,11 +141,7 @@ impl Kind {
                 FenceMessage::Finished(_) => Self::Entries,
                 FenceMessage::Group(_, _, message) => return Self::of_vote(message) == Some(self),
             },
-            Message::Read { .. }
-            | Message::ReadDigests(..)
-            | Message::ReadSnapshot(..)
-            | Message::Copies(..)
-            | Message::Write { .. } => Self::Plain,
+            _ if is_plain(message) => Self::Plain,
             Message::Exchange { .. } => Self::Exchange,
             Message::Limits(_) => Self::Limits,
             #[cfg(test)]
@@ -169,4 +165,15 @@ impl Kind {
         };
         kind == self
     }
+}
+
+fn is_plain(message: &Message) -> bool {
+    matches!(
+        message,
+        Message::Read { .. }
+            | Message::ReadDigests(..)
+            | Message::ReadSnapshot(..)
+            | Message::Copies(..)
+            | Message::Write { .. }
+    )
 }

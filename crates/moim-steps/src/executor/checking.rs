@@ -49,10 +49,10 @@ impl Step {
         let step_key = &mut self.key_reads[at];
         let is_confirmable = |copy: &OwnCopy| {
             copy.stored.as_ref().is_none_or(|it| {
-                !state.may_announce_expiry(&step_key.target, &it.header)
-                    && !(self.loads.may_write
-                        && !self.admitted.sets.is_single()
-                        && state.expires_within(&it.header, EXPIRING_MS))
+                let expires_soon = self.loads.may_write
+                    && !self.admitted.sets.is_single()
+                    && state.expires_within(&it.header, EXPIRING_MS);
+                !expires_soon && !state.may_announce_expiry(&step_key.target, &it.header)
             })
         };
         let Some(OwnCopy { stored, batch }) = copy.filter(is_confirmable) else {

@@ -83,7 +83,9 @@ impl Wide {
         };
         let works: Vec<_> = step.works.extract_if(.., returns).collect();
         let has_any = !works.is_empty();
-        works.into_iter().for_each(|work| self.return_work(work, cx));
+        for work in works {
+            self.return_work(work, cx);
+        }
         has_any
     }
 }

@@ -26,6 +26,15 @@ const SERVERS_SIMULATED: u32 = 9;
 /// The prices are those of small values, and say little above this size.
 const PAIR_BYTES_PRICED_MAX: f64 = 10_000.0;
 
+fn pipelines(costs: [f64; 6]) -> String {
+    let [plain, cluster] =
+        [&costs[..3], &costs[3..]].map(|it| format!("{}, {} and {} µs", it[0], it[1], it[2]));
+    format!(
+        "a pipelined command of a session on 3, 5 and 9 servers: {plain} with plain clients, {cluster} with cluster clients; \
+         this plan assumes lone commands, or pipeline_order=slot"
+    )
+}
+
 /// Whether a planned node has at most the work of a simulated one.
 pub(super) fn is_like(simulated: &Simulated, model: &Model, usage: &Usage) -> bool {
     let workload = &model.workload;
@@ -153,15 +162,7 @@ impl Answer {
             let how =
                 if self.is_own_measurement { "in your runs" } else { "on three to nine nodes" };
             rows.push(("measured", format!("CPU time, {how}")));
-            if let Some(costs) = figures::pipelined_us() {
-                let [plain, cluster] = [&costs[..3], &costs[3..]]
-                    .map(|it| format!("{}, {} and {} µs", it[0], it[1], it[2]));
-                let text = format!(
-                    "a pipelined command of a session on 3, 5 and 9 servers: {plain} with plain clients, {cluster} with cluster clients; \
-                     this plan assumes lone commands, or pipeline_order=slot"
-                );
-                rows.push(("measured", text));
-            }
+            rows.extend(figures::pipelined_us().map(|costs| ("measured", pipelines(costs))));
             if self.usage.capacity_used.is_some() {
                 rows.push((
                     "simulated",
