@@ -175,7 +175,10 @@ impl World {
             let disk = &self.servers[node].disk;
             let Some((key, stub)) = disk.stub_of_rows(prefix) else { continue };
             // The copy of a group is incomplete until its last entry. The final audit compares those rows.
-            let may_copy = !self.faults.is_empty() || self.plan.shape.manners != [0; 3];
+            // A slow start can cause a copy too.
+            let may_copy = !self.faults.is_empty()
+                || self.plan.shape.manners != [0; 3]
+                || self.tally.contains_key("pages of groups");
             if self.plan.groups.is_some() && may_copy {
                 continue;
             }

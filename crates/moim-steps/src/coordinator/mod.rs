@@ -87,6 +87,11 @@ impl Coordinator {
         self.delivery.has_work_in(&is_such) || self.wide.has_work_in(&is_such)
     }
 
+    /// Whether a hold of such a namespace must wait for an update that has begun.
+    pub fn delays_hold_of(&self, is_such: impl Fn(NamespaceId) -> bool) -> bool {
+        self.has_updates_in(|it, _| is_such(it)) || self.delivery.has_remote_reads_in(&is_such)
+    }
+
     /// Called when a turn begins.
     pub fn begin_turn(&mut self, state: &mut NodeState) {
         self.quorums_mut().begin_turn(state);

@@ -133,6 +133,12 @@ impl Delivery {
         !self.operations.ids_where(waits).is_empty() || self.queues.has_work_in(is_such)
     }
 
+    /// Whether an update of such a namespace reads its keys in other regions. Its step follows without passing a hold.
+    pub(crate) fn has_remote_reads_in(&self, is_such: impl Fn(NamespaceId) -> bool) -> bool {
+        let reads = |it: &Operation| matches!(it, Operation::RemoteRead(op) if is_such(op.job.admitted.target.namespace));
+        !self.operations.ids_where(reads).is_empty()
+    }
+
     /// Whether this request waits for another node.
     pub(crate) fn has_operation(&self, id: OpId) -> bool {
         self.operations.get(id).is_some()

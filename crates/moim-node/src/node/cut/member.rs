@@ -170,7 +170,7 @@ impl Node {
         &self,
         is_such: impl Fn(NamespaceId) -> bool,
     ) -> bool {
-        self.coordinator.has_updates_in(|it, _| is_such(it))
+        self.coordinator.delays_hold_of(&is_such)
             || self.coordinator.delivery().has_submitted_write(&is_such)
     }
 
