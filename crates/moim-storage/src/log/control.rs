@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _};
 
+use super::segment::Header;
 use crate::StorageError;
 use crate::files::{File, Files};
 
@@ -48,6 +49,12 @@ impl LogState {
     /// The lowest generation of the tables that fits this log.
     pub(crate) fn tables_generation(&self) -> u64 {
         self.count >> 32
+    }
+
+    /// Whether the header of a later segment shows that this state is outdated, and would replay too little. A crash can
+    /// leave such a header before the control file names it, but it then follows one of this state's segments.
+    pub(super) fn is_outdated_by(&self, later: &Header) -> bool {
+        self.oldest <= self.newest && !(1..=self.newest).contains(&later.previous)
     }
 
     /// The next write count. It selects the other slot, and includes the generation.

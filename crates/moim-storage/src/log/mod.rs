@@ -18,6 +18,8 @@
 //! - Otherwise the rest of the log consists of unsynced writes that a crash left whole, torn or reordered, and is
 //!   discarded. Discarded records never come back, because the next segment states the sequence number at which the log
 //!   continues.
+//! - The log also refuses to open if a segment shows that the control file is an earlier version. A segment with the highest
+//!   life therefore stays on disk as long as any other segment does.
 //! - A clean shutdown appends a close mark, which shows that the last records were durable. After a crash of the
 //!   process, the control file shows that. A power failure can lose its last update, so damage to the last synced group
 //!   can then look like a torn write. `salvage` recognises the damage that no torn write explains.
@@ -97,8 +99,8 @@ pub(crate) struct CommitLog<F: Files> {
     is_sealed: bool,
     /// The segments that can be reused.
     free: Vec<Segment<F::File>>,
-    /// The newest segment, if it is released but cannot be reused. It stays until the next segment begins, because
-    /// its records reveal a control file that is older than the log.
+    /// The newest segment, if it is released but cannot be reused. It stays until the next segment has begun, because
+    /// it reveals a control file that is older than the log.
     retired: Option<Segment<F::File>>,
     /// Whether a segment was started since the last [`Self::take_has_begun`].
     has_begun: bool,
@@ -349,7 +351,7 @@ impl<F: Files> CommitLog<F> {
     /// Deletes one free segment, and returns whether it did. The last one is kept, so that the log can continue on a
     /// full disk. Each deletion blocks writers for milliseconds.
     ///
-    /// The newest segment goes last, because its records reveal a control file that is older than the log.
+    /// The newest segment goes last, because it reveals a control file that is older than the log.
     pub(crate) fn trim(&mut self, which: Spare) -> Result<bool, StorageError> {
         self.check()?;
         let spare = self.free.iter().enumerate().filter(|(_, segment)| which.has(segment));
@@ -503,6 +505,7 @@ impl<F: Files> CommitLog<F> {
             return Err(error);
         }
         self.has_begun = true;
+        self.remove_retired()?;
         self.free_void()?;
         segment.begin(&header);
         segment.end = self.next;
@@ -515,15 +518,23 @@ impl<F: Files> CommitLog<F> {
 
     /// A free file of this size, or a new one.
     fn take_segment(&mut self, bytes: u64) -> Result<Segment<F::File>, StorageError> {
-        if let Some(retired) = self.retired.take() {
-            self.files.remove(&retired.name).map_err(|error| self.fail(error))?;
-        }
         let fitting = self.free.iter().enumerate().filter(|(_, segment)| segment.bytes >= bytes);
         if let Some((at, _)) = fitting.min_by_key(|(_, segment)| !segment.is_filled) {
             return Ok(self.free.swap_remove(at));
         }
         let name = replay::segment_name(self.next_name);
-        let file = self.files.create(&name, bytes)?;
+        let file = match self.files.create(&name, bytes) {
+            Err(StorageError::Full(_)) if self.retired.is_some() && self.preparing_bytes == 0 => {
+                // The retired segment can make room once no older segment is left.
+                while let Some(older) = self.free.pop() {
+                    self.files.remove(&older.name).map_err(|error| self.fail(error))?;
+                }
+                self.files.sync().map_err(|error| self.fail(error))?;
+                self.remove_retired()?;
+                self.files.create(&name, bytes)
+            }
+            created => created,
+        }?;
         self.next_name += 1;
         self.files.sync().map_err(|error| self.fail(error))?;
         Ok(Segment::blank(name, file, bytes))
@@ -541,6 +552,11 @@ impl<F: Files> CommitLog<F> {
             return Ok(());
         }
         self.files.remove(&segment.name).map_err(|error| self.fail(error))
+    }
+
+    fn remove_retired(&mut self) -> Result<(), StorageError> {
+        let Some(retired) = self.retired.take() else { return Ok(()) };
+        self.files.remove(&retired.name).map_err(|error| self.fail(error))
     }
 
     fn free_void(&mut self) -> Result<(), StorageError> {

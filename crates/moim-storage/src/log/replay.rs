@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::control::{self, Control};
+use super::control::{self, Control, LogState};
 use super::record::{self, Kind};
 use super::segment::{HEADER_BLOCK_BYTES, Header, NextRecord, Reader, Segment};
 use super::{CommitLog, LogOptions};
@@ -39,7 +39,7 @@ pub(super) fn open<F: Files>(
     let next_life = found.lives.keys().next_back().copied().unwrap_or(0).max(newest) + 1;
     let mut lives = found.lives;
     let chain = chain(&mut lives, newest, oldest)?;
-    refuse_records_after(&lives, newest)?;
+    refuse_outdated_control(&lives, &control.state)?;
 
     let mut free: Vec<_> = lives.into_values().map(|(_, segment)| segment).collect();
     free.extend(found.blank);
@@ -165,16 +165,18 @@ fn chain<F>(
     Ok(chain)
 }
 
-/// Fails if a segment newer than the control file's newest has records. Records are written only after the control file
-/// names their segment, so the control file must have lost an update.
-fn refuse_records_after<F: File>(
+/// Fails if a segment newer than the control file's newest shows that the file has lost an update. Any record shows that,
+/// because records are written only after the control file names their segment.
+fn refuse_outdated_control<F: File>(
     lives: &BTreeMap<u64, Known<F>>,
-    newest: u64,
+    state: &LogState,
 ) -> Result<(), StorageError> {
-    for (header, segment) in lives.range(newest + 1..).map(|(_, known)| known) {
-        if matches!(Reader::new(segment)?.next(header.first), NextRecord::Record(..)) {
+    for (header, segment) in lives.range(state.newest + 1..).map(|(_, known)| known) {
+        if state.is_outdated_by(header)
+            || matches!(Reader::new(segment)?.next(header.first), NextRecord::Record(..))
+        {
             return Err(damage(&format!(
-                "{} has records, but the control file does not list it",
+                "{} was in use, but the control file does not list it",
                 segment.name
             )));
         }

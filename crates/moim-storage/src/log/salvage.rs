@@ -149,12 +149,14 @@ fn chain<F: Files>(
     report: &mut Report,
 ) -> Result<Vec<Source>, StorageError> {
     let (mut lives, headless) = segments(files, report)?;
-    // The control file may have lost its newer slot, so a later segment counts if it has records.
+    // The control file may have lost its newer slot, so a later segment counts if it has records, or if its header shows that.
     let newest = state.map_or(0, |state| state.newest);
     while let Some(last) = lives.last_entry().filter(|last| *last.key() > newest) {
         let content = read_all(&*files.open(&last.get().name)?)?;
         let mut records = Records::new(&content, last.get());
-        if records.rest().next().is_some() || records.take_corrected().is_some() {
+        let is_outdated =
+            state.zip(last.get().header).is_some_and(|(it, by)| it.is_outdated_by(&by));
+        if is_outdated || records.rest().next().is_some() || records.take_corrected().is_some() {
             break;
         }
         last.remove();

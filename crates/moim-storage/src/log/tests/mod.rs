@@ -3,6 +3,7 @@
 //! report corruption.
 
 mod blocks;
+mod earlier_control;
 mod salt;
 
 use std::collections::VecDeque;
