@@ -34,6 +34,8 @@ pub(crate) enum Rule {
     GarbageIgnoresViews,
     /// A salvage applies the edits in the branches below a lost page.
     SalvageReadsEdits,
+    /// A salvage treats a field or member as removed if the index for scans lacks it.
+    SalvageReadsIndex,
     /// A period does not cover the writes of its node before its first time.
     PeriodHasStart,
 }

@@ -6,10 +6,12 @@
 //! | file | contents |
 //! |---|---|
 //! | `fetched` | getting the rows |
+//! | `names` | the fields and members that the gaps no longer had |
 //! | `orphans` | finding and reading the pages for the gaps |
 //! | `tail` | the writes that the pages do not include |
 
 mod fetched;
+mod names;
 mod orphans;
 mod tail;
 
@@ -19,6 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::fetched::FetchedRows;
+use self::names::Names;
 use self::orphans::Orphans;
 use self::tail::TailChanges;
 pub(crate) use self::tail::TailScan;
@@ -44,6 +47,7 @@ fn if_readable<R>(work: impl FnOnce() -> R) -> Option<R> {
 /// A position in a damaged tree.
 #[derive(Debug)]
 struct Walk {
+    role: Role,
     /// The subtrees that are left, from the last to the next. Each has the edits of its ancestors.
     unread: Vec<(Tree, Vec<Edit>)>,
     /// The end of the keys that were passed.
@@ -52,10 +56,10 @@ struct Walk {
 }
 
 impl Walk {
-    fn new(root: Option<&Tree>) -> Self {
+    fn new(root: Option<&Tree>, role: Role) -> Self {
         let gaps = root.is_none().then_some((None, None)).into_iter().collect();
         let unread = root.map(|it| (it.unloaded(), Vec::new())).into_iter().collect();
-        Self { unread, passed: None, gaps }
+        Self { role, unread, passed: None, gaps }
     }
 
     /// Reads the next page. Returns its elements if it is a leaf.
@@ -68,7 +72,7 @@ impl Walk {
         if let Some(Node::Branch(children)) = node {
             let mut parts: Vec<_> = children.iter().map(|it| (it.clone(), Vec::new())).collect();
             for edit in edits {
-                parts[edit.child_among(children, Role::Elements)].1.push(edit);
+                parts[edit.child_among(children, self.role)].1.push(edit);
             }
             self.unread.extend(parts.into_iter().rev());
             return Queue::new();
@@ -78,7 +82,7 @@ impl Walk {
         if let Some(Node::Leaf(items)) = node {
             let mut items = items.clone();
             for edit in edits {
-                edit.apply_to(&mut items, Role::Elements);
+                edit.apply_to(&mut items, self.role);
             }
             return items.into();
         }
@@ -101,6 +105,7 @@ impl Walk {
 pub(crate) struct Remains {
     survey: Walk,
     walk: Walk,
+    names: Names,
     orphans: Orphans,
     tail: TailChanges,
 }
@@ -118,8 +123,9 @@ impl Remains {
         let root = version.map(|it| &it.trees.elements);
         let orphans = Orphans::new(volume, Arc::clone(rows), version);
         Self {
-            survey: Walk::new(root),
-            walk: Walk::new(root),
+            survey: Walk::new(root, Role::Elements),
+            walk: Walk::new(root, Role::Elements),
+            names: Names::new(version),
             orphans,
             tail: tail.changes(version, stub),
         }
@@ -133,11 +139,18 @@ impl Remains {
             self.survey.step();
             return false;
         }
+        if !self.survey.gaps.is_empty() && !self.names.advance() {
+            return false;
+        }
         if of_tree.is_empty() && !self.walk.unread.is_empty() {
             *of_tree = self.walk.step();
             return false;
         }
-        self.survey.gaps.is_empty() || self.orphans.fill(of_orphans, &self.survey)
+        if self.survey.gaps.is_empty() || self.orphans.fill(of_orphans, &self.survey) {
+            return true;
+        }
+        of_orphans.retain(|it| !self.names.lacks(it));
+        false
     }
 
     /// Whether the tail has removed an element. The queues still have such elements.
@@ -147,7 +160,7 @@ impl Remains {
 
     /// Whether an element would be in a lost row. The reader must have reached its key.
     pub(crate) fn may_have_lost(&self, element: &Element) -> bool {
-        (self.walk.has_gap_at(element) || self.tail.may_have_lost(element))
-            && !self.has_removed(element)
+        let is_in_lost_page = self.walk.has_gap_at(element) && !self.names.lacks(element);
+        (is_in_lost_page || self.tail.may_have_lost(element)) && !self.has_removed(element)
     }
 }

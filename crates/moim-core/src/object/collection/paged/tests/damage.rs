@@ -9,17 +9,24 @@ pub(super) fn salvage_merge(
     stub: &Collection,
     sources: &[BTreeMap<Bytes, Bytes>],
 ) -> (Collection, usize) {
+    salvage_copies(&sources.iter().map(|rows| (stub, rows)).collect::<Vec<_>>())
+}
+
+/// Like [`salvage_merge`], but each copy has a stub of its own.
+pub(super) fn salvage_copies(
+    sources: &[(&Collection, &BTreeMap<Bytes, Bytes>)],
+) -> (Collection, usize) {
     let (rows, mut copies, mut spilled_max) = (Arc::<Rows>::default(), DamagedCopies::default(), 0);
     let volume = Volume::new(&Pager::new(Arc::<Rows>::clone(&rows), Shape::TINY), Bytes::new());
     copies.write_to(PagedVersion::empty(Arc::clone(&volume)));
-    let mut disk = Disk { rows, volume, stub: stub.clone() };
-    for _ in sources {
+    let mut disk = Disk { rows, volume, stub: sources[0].0.clone() };
+    for (stub, _) in sources {
         copies.add_copy(stub);
     }
     loop {
         match copies.advance(&|_, _, _| false) {
             Ok(MergeProgress::NeedsRows(at, rows)) => {
-                let mut wanted = sources[at].range(rows.wanted().unwrap());
+                let mut wanted = sources[at].1.range(rows.wanted().unwrap());
                 let first: Vec<_> =
                     wanted.by_ref().take(3).map(|it| (it.0.clone(), it.1.clone())).collect();
                 rows.supply(first, wanted.next().is_some());

@@ -2,7 +2,7 @@
 
 use super::super::super::element::{Element, Key};
 use super::super::super::tree::Node;
-use super::damage::salvage_merge;
+use super::damage::{salvage_copies, salvage_merge};
 use super::*;
 
 const SHAPE: Shape = Shape {
@@ -220,6 +220,35 @@ fn a_salvage_loses_only_the_elements_and_edits_in_a_lost_page() {
         assert_eq!(kept(alone.contents()), kept(expected.contents()));
         let (merged, _) = salvage_merge(&disk.stub, &[rows, whole.clone()]);
         assert_eq!(merged.contents(), expected.contents());
+    }
+}
+
+#[test]
+fn a_lost_page_brings_back_no_removed_member() {
+    let names = |state: &Collection| -> Vec<_> {
+        let contents = state.contents();
+        contents.range(0..contents.len()).map(|it| it.name().to_vec()).collect()
+    };
+    for kind in [Kind::Hash, Kind::Set, Kind::SortedSet] {
+        Rule::SalvageReadsIndex.check(|| {
+            let (mut cluster, start) = scattered(kind, 200);
+            let mut disk = with_tails(&start);
+            let earlier = (disk.stub.clone(), disk.rows.0.lock().unwrap().clone());
+            for number in 0..60 {
+                let remove = |it: &mut Contents| _ = it.remove(&name(number));
+                disk.store(&changed(&mut cluster, 0, &disk.open(), remove));
+            }
+            let expected = names(&disk.audited());
+            for page in attempt(|| pages(&disk.version().trees.elements)).unwrap() {
+                let damaged = (&disk.stub, &disk.without(Name::Page(page.page_ids().unwrap().own)));
+                let left = names(&salvage_copies(&[damaged]).0);
+                assert!(left.iter().all(|it| expected.contains(it)), "a removed member is back");
+                assert!(left == expected || !page.is_branch(), "a member is lost with a branch");
+                // The other copy has missed all removals.
+                let (merged, _) = salvage_copies(&[damaged, (&earlier.0, &earlier.1)]);
+                assert_eq!(names(&merged), expected);
+            }
+        });
     }
 }
 
