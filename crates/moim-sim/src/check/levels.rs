@@ -93,7 +93,7 @@ impl Levels {
         // `docs/reference/namespaces.md` says: "A request below a majority can miss other requests, and
         // they can miss it."
         let meet = asked.all + copies.all > self.n || (0..CENTRES).any(meet_in);
-        // `docs/reference/known-limitations.md` says: "Fallbacks acknowledge a plain `SET`, because
+        // `docs/reference/merge-rules.md` says: "Fallbacks acknowledge a plain `SET`, because
         // several owners have failed or stalled." "Updates can miss it until the owners have it."
         let among_owners = !self.sloppy || !(later.by_fallbacks || earlier.by_fallbacks);
         let has_spread = later.id >= self.healed_from && !self.may_be_dropped(earlier);
@@ -106,7 +106,7 @@ impl Levels {
     /// a write that failed and is stored on one owner only. If that owner gives the partition away
     /// before anti-entropy reaches it, the write disappears, as a failed write may. Acknowledged
     /// writes are not excused, because each is checked against later reads by itself.
-    /// `docs/reference/known-limitations.md` says: "The write may disappear when its key moves to other
+    /// `docs/reference/merge-rules.md` says: "The write may disappear when its key moves to other
     /// owners."
     fn may_be_dropped(self, request: &Operation) -> bool {
         self.ring_changes && request.by_fallbacks && matches!(request.answer, Answer::Read { .. })

@@ -93,8 +93,8 @@ impl World {
         let is_reached = |owner: &&usize| side.contains(owner);
         let reached: Vec<usize> = owners.iter().filter(is_reached).copied().collect();
         // The owners that remain cannot settle a step if one of them has no vote.
-        // `docs/reference/known-limitations.md` says: "A second owner fails before a server with a new
-        // disk has its vote back." "Updates fail until that owner returns."
+        // `docs/reference/failures.md` says: "If a second owner fails before a server with a new
+        // disk has its vote back, updates fail until that owner returns."
         let has_vote =
             |at: &&usize| self.servers[**at].node.as_ref().is_some_and(Node::has_step_vote);
         let (votes, majority) = (reached.iter().filter(has_vote).count(), owners.len() / 2 + 1);
