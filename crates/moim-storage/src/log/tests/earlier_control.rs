@@ -49,10 +49,14 @@ fn an_earlier_control_file_replays_no_outdated_groups() {
             history.files.stop_after(changes);
             drop(history.log().make_room(&group(4, size(3))));
             history.crash(Fate::Torn, changes);
-            versions.iter().for_each(|earlier| check(&history.files, earlier, 3));
+            for earlier in &versions {
+                check(&history.files, earlier, 3);
+            }
             history.release();
             history.trim();
-            versions.iter().for_each(|earlier| check(&history.files, earlier, 3));
+            for earlier in &versions {
+                check(&history.files, earlier, 3);
+            }
         }
     }
 }
