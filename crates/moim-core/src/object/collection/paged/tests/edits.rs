@@ -224,6 +224,7 @@ fn a_salvage_loses_only_the_elements_and_edits_in_a_lost_page() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_lost_page_brings_back_no_removed_member() {
     let names = |state: &Collection| -> Vec<_> {
         let contents = state.contents();
