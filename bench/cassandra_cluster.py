@@ -24,7 +24,7 @@ from processes import Processes, Trouble, tail
 from servers import Server
 
 VERSION = "5.0.9"
-# `start` creates this keyspace, with a copy on every node.
+# `start` creates this keyspace, with three copies.
 KEYSPACE = "bench"
 DATA_CENTRE = "datacenter1"
 # The drivers expect the same port on all nodes, so each node needs its own address.

@@ -23,6 +23,8 @@ class Request:
     error: str | None = None
     # How often the store has applied the request, according to the final data.
     applied: int = 0
+    # Whether the reply misses an earlier acknowledged write.
+    is_wrong: bool = False
 
 
 def key(number: int) -> str:
@@ -69,6 +71,7 @@ def figures(histories: list[list[Request]], victim: str, fault_s: float) -> dict
     return {
         "acknowledged": sum(not it.error for it in writes),
         "lost": sum(not it.error and it.applied == 0 for it in writes),
+        "wrong": sum(it.is_wrong for it in requests),
         "repeated_by_store": sum(max(0, it.applied - len(it.sent_to)) for it in writes),
         "repeated_by_client": sum(max(0, min(it.applied, len(it.sent_to)) - 1) for it in writes),
         "failed": sum(bool(it.error) for it in later),

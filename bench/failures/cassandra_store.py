@@ -1,4 +1,4 @@
-"""Three nodes of Cassandra at QUORUM, with Apache's Python driver."""
+"""Cassandra with three copies at QUORUM, with Apache's Python driver."""
 import importlib
 from typing import Any
 

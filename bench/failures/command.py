@@ -1,4 +1,4 @@
-"""Fails one server of each store under load, and counts lost writes, repeated increments, errors and waits.
+"""Fails one server of each store under load, or splits five. Counts lost writes, wrong replies, repeats, errors and waits.
 
 It also runs 18 clients of six Redis libraries against Moim. `--libraries` runs only those, in three minutes.
 
@@ -20,7 +20,7 @@ from processes import Processes, Trouble
 from results import Results
 
 from failures import cassandra_store, moim_store, network, output, trial, valkey_stores
-from failures.faults import FAULTS
+from failures.faults import FAULTS, SPLIT, SPLIT_SERVERS
 from failures.libraries import trials as libraries
 from failures.store import Store
 from failures.worker import CLIENTS
@@ -46,13 +46,14 @@ def measure(missing: dict[str, list[str]], options: argparse.Namespace, results:
     """`missing` has the faults to measure for each store."""
     provide({"ip": "iproute2", "nsenter": "util-linux"})
     versions = {name: STORES[name].install() for name in missing}
-    hosts = network.create(CLIENTS + max(kind.size for kind in STORES.values()))
+    hosts = network.create(CLIENTS + max(SPLIT_SERVERS, *(kind.size for kind in STORES.values())))
     servers, clients = hosts[:-CLIENTS], hosts[-CLIENTS:]
     began_s = time.monotonic()
 
     def run_cluster(name: str, faults: list[str]) -> None:
         kind = STORES[name]
-        with Processes(options.directory) as processes, closing(kind(processes, servers, options.binary)) as store:
+        used = servers[:max(kind.size, SPLIT_SERVERS if SPLIT in faults else 0)]
+        with Processes(options.directory) as processes, closing(kind(processes, used, options.binary)) as store:
             store.start()
             for fault in faults:
                 found = trial.run(store, fault, clients)
@@ -62,7 +63,8 @@ def measure(missing: dict[str, list[str]], options: argparse.Namespace, results:
 
     incomplete = set()
     for name, faults in missing.items():
-        for series in [faults] if STORES[name].is_reused else [[fault] for fault in faults]:
+        shared = [it for it in faults if STORES[name].is_reused and it != SPLIT]
+        for series in filter(None, [shared, *([it] for it in faults if it not in shared)]):
             try:
                 run_cluster(name, series)
             except (Trouble, OSError) as error:

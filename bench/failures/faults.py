@@ -6,6 +6,8 @@ from failures.network import Host
 from failures.store import Store
 
 FAULT_S = 12
+# A split has a cluster of its own, with at least this many servers.
+SPLIT, SPLIT_SERVERS = "split", 5
 
 
 def kill(store: Store, host: Host) -> None:
@@ -24,13 +26,22 @@ def pause(store: Store, host: Host) -> None:
     freeze(store, host, FAULT_S)
 
 
-def cut(store: Store, host: Host) -> None:
-    """The clients still reach the server."""
-    for other in store.others(host):
+def cut_off(store: Store, side: list[Host]) -> None:
+    """The clients still reach all servers."""
+    links = [(host, other) for host in side for other in store.hosts if other not in side]
+    for host, other in links:
         host.cut(other)
     time.sleep(FAULT_S)
-    for other in store.others(host):
+    for host, other in links:
         host.heal(other)
+
+
+def cut(store: Store, host: Host) -> None:
+    cut_off(store, [host])
+
+
+def split(store: Store, host: Host) -> None:
+    cut_off(store, [host, store.companion(host)])
 
 
 def slow(store: Store, host: Host) -> None:
@@ -48,5 +59,6 @@ def lose_disk(store: Store, host: Host) -> None:
 
 
 # The restarts come last, so that a reused cluster stays warm for as long as possible.
-FAULTS = {"slow": slow, "pause": pause, "cut": cut, "kill": kill, "disk": lose_disk}
-LABELS = {"kill": "killed", "pause": "paused", "cut": "cut off", "slow": "slowed down", "disk": "disk lost"}
+FAULTS = {"slow": slow, "pause": pause, "cut": cut, "kill": kill, "disk": lose_disk, SPLIT: split}
+LABELS = {"kill": "killed", "pause": "paused", "cut": "cut off", "slow": "slowed down", "disk": "disk lost",
+          SPLIT: "split"}

@@ -1,4 +1,4 @@
-"""Three servers of Moim with the default settings."""
+"""Servers of Moim with the default settings."""
 import http.client
 import json
 import re
@@ -57,7 +57,7 @@ class Moim(Store):
 
     def is_connected(self, host: Host) -> bool:
         self.fetch(host, "/readyz")
-        return [node["state"] for node in json.loads(self.fetch(host, "/v1/nodes"))["nodes"]] == ["up"] * self.size
+        return [node["state"] for node in json.loads(self.fetch(host, "/v1/nodes"))["nodes"]] == ["up"] * len(self.hosts)
 
     def await_recovery(self) -> None:
         self.until("all servers ready", lambda: all(map(self.is_connected, self.hosts)))
@@ -67,7 +67,7 @@ class Moim(Store):
         return sum(map(int, re.findall(r"^moim_checked_steps_total\S* (\d+)", metrics, re.MULTILINE)))
 
     def victim(self, used: list[str]) -> Host:
-        """Returns the leader, which runs the increments of all clients."""
+        """Returns the leader that has run the most increments. Among three servers, it runs all of them."""
         leader = max(self.hosts, key=self.steps)
         if self.steps(leader) == 0:
             raise Trouble("cannot find Moim's leader: moim_checked_steps_total is 0 on every server")

@@ -28,14 +28,15 @@ def was_overloaded(trial: dict[str, Any]) -> bool:
 
 def summary(trial: dict[str, Any]) -> str:
     store, fault = trial["store"], trial["fault"]
-    line = f"{store}, {fault}: {trial['lost']} lost, {trial['failed']} failed, longest wait {trial['wait_ms']} ms"
+    line = f"{store}, {fault}: {trial['lost']} lost, {trial['wrong']} wrong, {trial['failed']} failed"
+    line += f", longest wait {trial['wait_ms']} ms"
     if was_overloaded(trial):
         line += f". Warning: overloaded before the fault. Repeat with --fresh --stores {store} --faults {fault}"
     return line
 
 
 def table(trials: list[dict[str, Any]]) -> str:
-    columns = {"lost": "lost", "repeated_by_store": "repeated by the store", "repeated_by_client": "by a retry",
+    columns = {"lost": "lost", "wrong": "wrong replies", "repeated_by_store": "repeated by the store", "repeated_by_client": "by a retry",
                "failed": "failed", "failed_elsewhere": "at other servers", "wait_ms": "longest wait, ms",
                "wait_elsewhere_ms": "at other servers"}
     rows = [[f"{label}: {trial['label']}{' †' if was_overloaded(trial) else ''}",

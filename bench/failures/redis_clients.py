@@ -52,8 +52,8 @@ class RedisClient(Client):
     def call(self, *command: object) -> Any:
         return self.redis.execute_command(*command)
 
-    def update(self, *command: object) -> None:
-        self.call(*command)
+    def update(self, *command: object) -> Any:
+        return self.call(*command)
 
     def write(self, key: str, value: bytes) -> None:
         self.update("SET", self.prefix + key, value)
@@ -61,8 +61,8 @@ class RedisClient(Client):
     def read(self, key: str) -> bytes | None:
         return self.call("GET", self.prefix + key)
 
-    def increment(self, key: str, amount: int) -> None:
-        self.update("INCRBY", self.prefix + key, amount)
+    def increment(self, key: str, amount: int) -> int:
+        return int(self.update("INCRBY", self.prefix + key, amount))
 
     def stored(self, keys: list[str], counters: list[str]) -> tuple[list[bytes | None], list[int]]:
         values = self.call("MGET", *(self.prefix + key for key in keys + counters))
@@ -101,12 +101,16 @@ class SentinelClient(RedisClient):
 
 
 class WaitingClient(SentinelClient):
-    """Sends `WAIT 1` with each write."""
+    """Sends `WAIT` with each write, for enough replicas to make a majority."""
 
-    def update(self, *command: object) -> None:
-        def attempt() -> int:
+    def update(self, *command: object) -> Any:
+        needed = len(self.sentinel.sentinels) // 2
+
+        def attempt() -> Any:
             pipeline = self.redis.pipeline(transaction=False)
-            return pipeline.execute_command(*command).wait(1, WAIT_TIMEOUT_MS).execute()[1]
+            return pipeline.execute_command(*command).wait(needed, WAIT_TIMEOUT_MS).execute()
 
-        if self.retry.call_with_retry(attempt, lambda _: None) < 1:
-            raise NotReplicated("no replica has confirmed the write")
+        reply, replicas = self.retry.call_with_retry(attempt, lambda _: None)
+        if replicas < needed:
+            raise NotReplicated("too few replicas have confirmed the write")
+        return reply

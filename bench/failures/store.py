@@ -26,7 +26,8 @@ class Client(ABC):
     def read(self, key: str) -> bytes | None: ...
 
     @abstractmethod
-    def increment(self, key: str, amount: int) -> None: ...
+    def increment(self, key: str, amount: int) -> int | None:
+        """Returns the new total, if the store reports it."""
 
     @abstractmethod
     def stored(self, keys: list[str], counters: list[str]) -> tuple[list[bytes | None], list[int]]:
@@ -38,6 +39,7 @@ class Client(ABC):
 
 class Store(ABC):
     label: str
+    # The number of servers, except in a split.
     size = 3
     warm_up_s = 1
     # Whether one cluster suffers all faults in turn, because it takes long to start.
@@ -45,7 +47,7 @@ class Store(ABC):
 
     def __init__(self, processes: Processes, hosts: list[Host], moim: str) -> None:
         self.processes = processes
-        self.hosts = hosts[:self.size]
+        self.hosts = hosts
         self.moim = moim
         self.children: dict[Host, list[subprocess.Popen]] = {host: [] for host in self.hosts}
 
@@ -76,6 +78,10 @@ class Store(ABC):
     def victim(self, used: list[str]) -> Host:
         """Returns the server whose failure matters most. `used` has the address of each client's server."""
         return max(self.hosts, key=lambda host: used.count(host.address))
+
+    def companion(self, host: Host) -> Host:
+        """Returns the second server on the smaller side of a split."""
+        return self.others(host)[0]
 
     def others(self, host: Host) -> list[Host]:
         return [other for other in self.hosts if other is not host]

@@ -1,4 +1,5 @@
 """Tests of the accounting. `bench/tests.py` runs them."""
+import dataclasses
 import unittest
 from typing import Any
 from unittest import mock
@@ -58,12 +59,14 @@ class FailureAccounting(unittest.TestCase):
                          {"sent": 4, "failed": 2, "errors": {"timed out": 1, "no reply": 1}, "lost": 1, "repeated": 1,
                           "wait_ms": 40})
 
-    def test_a_stale_read_fails(self) -> None:
-        load = worker.Load(mock.Mock(read=lambda _: None), 0)
-        read = Request("read", 0)
-        load.send(Request("write", 0))
-        load.send(read)
-        self.assertIsNotNone(read.error)
+    def test_a_reply_that_misses_an_acknowledged_write_is_wrong(self) -> None:
+        totals = [amount(0), amount(1), amount(0) + amount(1) + amount(2), None]
+        load = worker.Load(mock.Mock(read=lambda _: None, increment=mock.Mock(side_effect=totals)), 0)
+        requests = [Request("read", 0), Request("write", 0), Request("read", 0), *(Request("increment", it) for it in range(4))]
+        for it in requests:
+            load.send(it)
+        self.assertEqual([it.is_wrong for it in requests], [False, False, True, False, True, False, False])
+        self.assertEqual(figures(a=[dataclasses.replace(it, ended_s=2) for it in requests])["wrong"], 2)
 
     def test_lost_and_failed_requests_are_plotted_but_not_served(self) -> None:
         history = [request("a"), request("a", 0), request("a", 0, "timeout")] * 288

@@ -49,7 +49,7 @@ class Valkey(Store):
 
 
 class Sentinel(Valkey):
-    """A primary and two replicas. Each host also runs a Sentinel, which fails together with its server."""
+    """A primary and its replicas. Each host also runs a Sentinel, which fails together with its server."""
 
     label = "Valkey, Sentinel"
 
@@ -57,14 +57,14 @@ class Sentinel(Valkey):
         for host in self.hosts:
             self.configure_host(host, self.hosts[0])
             self.start_server(host)
-        self.await_replicas(2)
+        self.await_replicas(len(self.hosts) - 1)
         for host in self.hosts:
             self.start_sentinel(host)
-        self.await_sentinels("slaves=2,sentinels=3")
+        self.await_sentinels(f"slaves={len(self.hosts) - 1},sentinels={len(self.hosts)}")
 
     def configure_host(self, host: Host, primary: Host) -> None:
         self.configure_server(host, "" if host is primary else f"replicaof {primary.address} {PORT}")
-        self.configure(host, "sentinel.conf", f"sentinel monitor {SERVICE} {primary.address} {PORT} 2",
+        self.configure(host, "sentinel.conf", f"sentinel monitor {SERVICE} {primary.address} {PORT} {len(self.hosts) // 2 + 1}",
                        f"sentinel down-after-milliseconds {SERVICE} {DOWN_AFTER_MS}",
                        f"sentinel failover-timeout {SERVICE} 60000")
 
@@ -87,7 +87,7 @@ class Sentinel(Valkey):
         self.restart(host)
 
     def await_recovery(self) -> None:
-        self.await_replicas(2)
+        self.await_replicas(len(self.hosts) - 1)
         self.await_sentinels(f"status=ok,address={self.reporting('role:master', self.hosts)[0].address}:")
 
     def client(self, number: int, tag: str) -> Client:
@@ -96,7 +96,10 @@ class Sentinel(Valkey):
 
 class SyncedSentinel(Sentinel):
     label = "Valkey, Sentinel, WAIT"
-    settings = ("appendonly yes", "appendfsync always", "min-replicas-to-write 1", "min-replicas-max-lag 10")
+    settings = ("appendonly yes", "appendfsync always", "min-replicas-max-lag 10")
+
+    def configure_server(self, host: Host, *lines: str) -> None:
+        super().configure_server(host, f"min-replicas-to-write {len(self.hosts) // 2}", *lines)
 
     def client(self, number: int, tag: str) -> Client:
         return redis_clients.WaitingClient(number, tag, self.hosts, SENTINEL_PORT)
@@ -135,6 +138,11 @@ class Cluster(Valkey):
         self.configure_server(host)
         self.start_server(host)
         self.manage("add-node", [host, others[0]], "--cluster-replica")
+
+    def companion(self, host: Host) -> Host:
+        """Returns another primary's replica, so that the larger side can take over all slots."""
+        replicas = self.reporting("role:slave", self.hosts)
+        return next(it for it in replicas if it not in self.reporting(f"master_host:{host.address}\r", replicas))
 
     def await_recovery(self) -> None:
         self.await_replicas(3)

@@ -1,6 +1,7 @@
 """One client's load. Each client is a process, so that its CPU time holds no other client's interpreter lock."""
 import signal
 import time
+from collections import defaultdict
 from contextlib import closing
 from multiprocessing.connection import Connection
 
@@ -24,6 +25,8 @@ class Load:
         self.offset_s = offset_s
         self.history: list[Request] = []
         self.last_written: int | None = None
+        # The numbers of the acknowledged increments, by counter.
+        self.increments: defaultdict[str, list[int]] = defaultdict(list)
 
     def step(self) -> None:
         time.sleep((self.offset_s - time.monotonic()) % INTERVAL_S)
@@ -43,11 +46,13 @@ class Load:
             self.client.write(key(request.number), value(request.number))
             self.last_written = request.number
         elif request.kind == "increment":
-            self.client.increment(counter(request.number), amount(request.number))
+            total = self.client.increment(counter(request.number), amount(request.number))
+            numbers = self.increments[counter(request.number)]
+            numbers.append(request.number)
+            request.is_wrong = total is not None and not all(times_applied(number, total) for number in numbers)
         else:
             found = self.client.read(key(self.last_written or 0))
-            if self.last_written is not None and found != value(self.last_written):
-                request.error = "the read missed an acknowledged write"
+            request.is_wrong = self.last_written is not None and found != value(self.last_written)
 
 
 def read_back(client: Client, history: list[Request]) -> None:
