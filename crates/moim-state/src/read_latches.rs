@@ -232,7 +232,9 @@ impl ReadLatches {
             if latches.is_overdue && latches.is_secondary {
                 continue;
             }
-            let sets = latches.sets.iter().filter(|set| set.has(latch));
+            // A search takes longer than asking for the hold.
+            let matters = |it: &&LatchSet| hold_for(it.reason, latches.is_overdue) != Hold::None;
+            let sets = latches.sets.iter().filter(matters).filter(|set| set.has(latch));
             let restarted = latches.restarted.iter().filter(|it| it.contains(target.partition));
             for reason in sets.map(|set| set.reason).chain(restarted.map(|_| Reason::Restart)) {
                 hold = hold.max(hold_for(reason, latches.is_overdue));

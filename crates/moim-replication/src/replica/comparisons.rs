@@ -76,6 +76,9 @@ fn is_open(target: &Target, held: Option<&Header>, state: &mut NodeState) -> boo
 
 impl Replica {
     pub(super) fn begin_comparison(&mut self, it: Comparison, state: &mut NodeState) {
+        if it.targets.len() > 1 {
+            state.store.prefetch_keys(it.targets.iter().map(|it| &it.data_key));
+        }
         let is_absent = |target: &&Target| {
             !state.store.knows(&target.data_key) || self.loads.has(&target.data_key)
         };

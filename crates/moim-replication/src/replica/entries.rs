@@ -88,6 +88,9 @@ impl Replica {
         }
         let start = state.store.batch_len();
         self.note_reads(&job.writes, state);
+        if job.writes.len() > 1 {
+            state.store.prefetch(job.writes.iter().map(|it| (&it.target, true)));
+        }
         if job.writes.iter().all(|write| self.is_ready_for(write, state)) {
             self.store_at_once(job, state);
         } else {

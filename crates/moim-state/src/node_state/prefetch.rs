@@ -100,7 +100,7 @@ impl NodeState {
         let Prefetcher { keys, next, current, .. } = &mut self.prefetcher;
         if *next % AHEAD == 0 && !keys.is_empty() {
             let soon = keys.iter().skip(*next).take(AHEAD).flatten();
-            self.store.prefetch(soon);
+            self.store.prefetch(soon.map(|it| (&it.target, it.writes)));
         }
         *current = keys.get_mut(*next).and_then(Option::take).map(|prefetched| prefetched.target);
         *next += 1;

@@ -46,7 +46,7 @@ use moim_protocol::keyspace;
 use moim_protocol::options::Options;
 use moim_protocol::status::NodeStats;
 use moim_protocol::stored::StoredObject;
-use moim_protocol::target::{PrefetchedKey, Target};
+use moim_protocol::target::Target;
 use moim_storage::{Batch, Family, Write};
 
 use crate::cache::{Cache, CachePosition, CachedObject, IndexedCollections, LargeCollections};
@@ -559,17 +559,17 @@ impl Store {
     }
 
     /// Prefetches the cache entries of keys that are about to be read or written, and the tree
-    /// cells of those to be written.
-    pub(crate) fn prefetch<'state>(&self, keys: impl Iterator<Item = &'state PrefetchedKey>) {
+    /// cells of those to be written. The flag of a key says whether it will be written.
+    pub fn prefetch<'key>(&self, keys: impl Iterator<Item = (&'key Target, bool)>) {
         let prefetched: Vec<_> = keys.collect();
         if prefetched.is_empty() {
             return;
         }
-        let keys = prefetched.iter().map(|prefetched| &prefetched.target.data_key);
-        let mut written = Vec::with_capacity(prefetched.iter().filter(|it| it.writes).count());
+        let keys = prefetched.iter().map(|(target, _)| &target.data_key);
+        let mut written = Vec::with_capacity(prefetched.iter().filter(|it| it.1).count());
         self.cache.prefetch(keys, |number, _, encoded| {
-            let PrefetchedKey { target, writes } = prefetched[number];
-            if *writes && !encoded.is_empty() {
+            let (target, writes) = prefetched[number];
+            if writes && !encoded.is_empty() {
                 let slice = Slice::of_life(hlc_of(encoded).millis(), expiry_of(encoded));
                 written.push((target.place(), slice, target.hash()));
             }

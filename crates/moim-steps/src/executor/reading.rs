@@ -25,6 +25,10 @@ impl Queues {
         step.want_known_locks(step.asked, state);
         let end = step.key_reads.len().min(step.asked + keys_max);
         let unread = std::mem::replace(&mut step.asked, end)..end;
+        if unread.len() > 1 {
+            let keys = step.key_reads[unread.clone()].iter().map(|it| &it.target.data_key);
+            state.store.prefetch_keys(keys);
+        }
         let rereads = step.memory.rereads.len().min(keys_max - unread.len());
         let rereads: Vec<usize> = step.memory.rereads.drain(..rereads).collect();
         let mut is_first = true;
