@@ -6,6 +6,7 @@
 //! an owner was away.
 
 use moim_core::NodeId;
+use moim_core::maps::VecSet;
 use moim_core::ring::Partition;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::status::CopyCounts;
@@ -66,13 +67,23 @@ pub(crate) fn partitions_of(
     all.filter(move |&partition| home.is_none_or(|home| home == partition))
 }
 
-/// Whether an owner's copy of a partition is live, as far as this node knows.
+/// Returns a function that says whether an owner's copy of a partition is live, as far as this node knows.
 ///
 /// Gossip says only that a peer is refilling, and not how far it is. So no copy of that peer counts
 /// until it is done.
-pub(crate) fn is_live(owner: NodeId, partition: Partition, state: &NodeState) -> bool {
-    if owner == state.own() {
-        return state.halted.is_none() && state.completeness.is_filled(partition);
+pub(crate) fn liveness(state: &NodeState) -> impl Fn(NodeId, Partition) -> bool {
+    let is_live = |&peer: &NodeId| {
+        state.peers.is_up(peer)
+            && !state.placement.is_gone(peer)
+            && !state.gossip.is_refilling(peer)
+    };
+    let members = state.record().into_iter().flat_map(|it| &it.members);
+    let live: VecSet<_> = members.map(|it| it.member.node).filter(is_live).collect();
+    move |owner, partition| {
+        if owner == state.own() {
+            state.halted.is_none() && state.completeness.is_filled(partition)
+        } else {
+            live.contains(&owner)
+        }
     }
-    state.peers.is_up(owner) && !state.placement.is_gone(owner) && !state.gossip.is_refilling(owner)
 }

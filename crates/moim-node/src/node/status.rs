@@ -105,8 +105,9 @@ impl Node {
 
     /// Returns what [`Self::copy_counts`] would be if these nodes were down as well.
     pub fn copy_counts_without(&self, nodes: &[NodeId]) -> Vec<CopyCounts> {
+        let is_live = redundancy::liveness(&self.state);
         redundancy::count(&self.state.placement, |owner, partition| {
-            !nodes.contains(&owner) && redundancy::is_live(owner, partition, &self.state)
+            !nodes.contains(&owner) && is_live(owner, partition)
         })
     }
 

@@ -1,5 +1,7 @@
 //! `MEMORY` and `INFO memory`: how this node uses its memory.
 
+use std::sync::LazyLock;
+
 use moim_runtime::memory::Used;
 use moim_runtime::platform::{read_size, read_sizes};
 use moim_script::ScriptRunner;
@@ -9,6 +11,10 @@ use super::super::redis_server::RedisServer;
 use super::info::{Asker, Lines};
 use super::maxmemory::Bound;
 use super::{Call, Decided, Route};
+
+/// The memory of the machine.
+static SYSTEM_BYTES: LazyLock<Option<u64>> =
+    LazyLock::new(|| read_size("/proc/meminfo", "MemTotal:"));
 
 /// The memory usage of the node, and of the process if the operating system reports it.
 struct MemoryNow {
@@ -60,7 +66,7 @@ pub(super) fn info(server: &RedisServer, asker: Asker, lines: &mut Lines) {
     lines.put("used_memory_dataset", used.objects);
     let dataset = percent(used.objects, used.sum());
     lines.put("used_memory_dataset_perc", format_args!("{dataset:.2}%"));
-    if let Some(total) = read_size("/proc/meminfo", "MemTotal:") {
+    if let Some(total) = *SYSTEM_BYTES {
         lines.bytes("total_system_memory", total);
     }
     let lua = server.node.scripts(ScriptRunner::memory_bytes);
