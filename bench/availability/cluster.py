@@ -90,21 +90,25 @@ class Cluster:
         self.post(host, f"/v1/dev/clock?{'ahead' if error_ms > 0 else 'behind'}={abs(error_ms)}ms")
 
     def launch(self, host: Host, flag: str, peers: list[Host]) -> None:
-        ports = {"redis": REDIS_PORT, "cluster": CLUSTER_PORT, "http": HTTP_PORT, "peer": PEER_PORT}
         settings = {
             "cluster.n": ",".join(f"{region}:{SERVERS_PER_REGION}" for region in REGIONS),
             "node.far_delay_ms": ROUND_TRIP_MS // 2,
             "node.peer_secret_file": self.directory / "secret", "node.memory_bytes": self.memory_mib << 20,
             "node.shards": SHARDS, "node.refill_bytes_per_second_min": REFILL_BYTES_PER_SECOND,
-            "node.disconnect_when_cut_off_ms": 3000, "node.experiments": "true", "node.disk_used_percent_max": 100}
+            "node.disconnect_when_cut_off_ms": 3000, "node.experiments": "true"}
+        self.serve(host, self.server_binary, f"--data={self.data(host)}", f"--dc={host.region}",
+                   *(f"--set={name}={value}" for name, value in settings.items()),
+                   *(f"--namespace={database}:preset=sessions" for database in (0, LISTED_DATABASE)),
+                   f"--listen-peer={host.address}:{PEER_PORT}", flag, ",".join(f"{peer.address}:{PEER_PORT}" for peer in peers))
+
+    def serve(self, host: Host, binary: str, *flags: str) -> None:
+        """Starts a server with the password, the certificate and the ports for clients."""
+        ports = {"redis": REDIS_PORT, "cluster": CLUSTER_PORT, "http": HTTP_PORT}
         command = host.command(
-            *volumes.slow_syncs(), self.server_binary, "server", f"--data={self.data(host)}", f"--dc={host.region}",
-            f"--password-file={self.directory / 'password'}", f"--tls-ca={self.authority}",
-            f"--tls-cert={self.directory / 'node.pem'}", f"--tls-key={self.directory / 'node.key'}",
-            *(f"--set={name}={value}" for name, value in settings.items()),
-            *(f"--namespace={database}:preset=sessions" for database in (0, LISTED_DATABASE)),
+            *volumes.slow_syncs(), binary, "server", f"--password-file={self.directory / 'password'}",
+            f"--tls-ca={self.authority}", f"--tls-cert={self.directory / 'node.pem'}", f"--tls-key={self.directory / 'node.key'}",
             *(f"--listen-{name}={host.address}:{port}" for name, port in ports.items()),
-            flag, ",".join(f"{peer.address}:{PEER_PORT}" for peer in peers))
+            "--set=node.disk_used_percent_max=100", *flags)
         self.servers[host] = self.launcher.submit(self.processes.start, command, self.logs / f"{host.address}.log").result()
 
     def data(self, host: Host) -> Path:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from . import network
 from .application import Application
 from .audit import Auditor
+from .backup import back_up_and_restore
 from .cluster import PEER_PORT, Cluster, wait_until
 from .history import LISTED_DATABASE
 from .ledger import clock
@@ -112,8 +113,7 @@ def replace(target: Target) -> None:
 
 
 def back_up(target: Target) -> None:
-    target.cluster.run(target.host, "backup", "create", f"--to={target.cluster.directory / 'backups'}")
-    shutil.rmtree(target.cluster.directory / "backups")
+    back_up_and_restore(target.cluster, target.host, target.auditor.ledger)
 
 
 def shift_clock(target: Target, error_s: int) -> None:
@@ -215,7 +215,7 @@ EVENTS = {
     "lost-disk": Event("A server loses its disk and is refilled", lose_disk),
     "restart": Event("A server is restarted", restart),
     "replace": Event("A server leaves after a new server has joined", replace),
-    "backup": Event("A server serves a backup", back_up),
+    "backup": Event("A server serves a backup, which is restored and checked", back_up),
     "clock": Event("A clock is an hour ahead, and then behind", lambda target: shift_clock(target, 3600)),
     "small-clock": Event("A clock is 3 s ahead, and then behind", lambda target: shift_clock(target, 3)),
     "old-disk": Event("A server returns with an old disk", restore_old_disk),

@@ -2,7 +2,9 @@
 import argparse
 import math
 import unittest
+from unittest import mock
 
+from . import backup
 from .history import LISTED_DATABASE, MISSING, PRESENT, Action, Finding, Request, Session
 from .ledger import Ledger, Tally
 from .listing import Listing
@@ -193,6 +195,23 @@ class Accounting(unittest.TestCase):
         for tally in (Tally(lost=1), Tally(returned=1), Tally(early=1), Tally(mislisted=1), Tally(problem="stuck"),
                       Tally(requests=99_999, failed=1)):
             self.assertEqual(len(violations(Record([passed, tally]))), 1)
+
+    def test_a_restored_backup_must_have_the_saves_from_before_its_start(self) -> None:
+        ledger = Ledger()
+        kept, missing, outdated, later = sessions = [Session(name, False, 100, "east") for name in "abcd"]
+
+        def save(session: Session) -> None:
+            ledger.acknowledge(session, ledger.begin(session, Action.SAVE, "east"), "OK")
+
+        for session in (*sessions, outdated):
+            save(session)
+        began = ledger.new_request(Action.READ, "east")
+        save(later)
+        cluster = mock.MagicMock()
+        replies = [kept.text(1), 100_000, None, -2, outdated.text(1), 100_000, later.text(1), 100_000]
+        cluster.client().__enter__().pipeline().execute.return_value = replies
+        backup.check(cluster, mock.Mock(), ledger, began, [kept, missing, outdated, later])
+        self.assertEqual((ledger.tally.early, ledger.tally.lost, len(ledger.tally.wrong_sessions)), (1, 1, 2))
 
     def test_a_run_fails_for_growth_but_not_for_a_peak(self) -> None:
         samples = [Sample(60 * minute, {}, {}, {"east": 900 if minute == 50 else 100}, {"east": 100, "west": 100 + minute})
