@@ -179,9 +179,10 @@ def main(arguments: list[str]) -> None:
     peers = [record["text"] for record in results.records if record["kind"] == "peers"]
     facts = {**results.machine()["facts"], "peers": peers[-1],
              "rounds": f"{options.rounds} of {options.seconds:g} s of CPU time, medians"}
-    parts = [tables.by_kind(records), *tables.memory(records)]
-    print("\n".join(["", *parts, report.facts(facts)]))
+    print("\n".join(["", tables.by_kind(records), *tables.memory(records), report.facts(facts)]))
     if len(records) < len(chosen):
         raise Trouble(f"{len(chosen) - len(records)} rows have no result; run again to measure them")
     if options.document:
+        records = list(map(tables.without_beside, records))
+        parts = [tables.by_kind(records), *tables.leases(records), *tables.memory(records)]
         document.write_section(saved_run.PAGE, MARKERS, "\n".join([*parts, document.method(repeating_command(options), facts)]))

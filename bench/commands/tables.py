@@ -50,6 +50,17 @@ def by_kind(records: list[Record]) -> str:
     return str(report.table(["kind of call", "rows", "CPU µs", *(f"Moim / {LABELS[store]}" for store in others)], rows))
 
 
+def leases(records: list[Record]) -> list[str]:
+    """Returns the table from which `moim plan` takes the gain of read leases, if it has been measured."""
+    costs = {record["name"]: report.number(record["figures"][MOIM], 1) for record in records}
+    row = [costs.get("get/32"), costs.get("leased-get/32")]
+    return [report.table(["CPU µs for 32 bytes", "Moim", "with read leases"], [["GET", *row]])] if all(row) else []
+
+
+def without_beside(record: Record) -> Record:
+    return {**record, "figures": {store: it for store, it in record["figures"].items() if store != BESIDE}}
+
+
 def memory(records: list[Record]) -> list[str]:
     """Returns the table of memory, if it has been measured."""
     sized = [record for record in records if not record["is_timed"]]
