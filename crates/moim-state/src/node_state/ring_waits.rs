@@ -49,8 +49,11 @@ impl NodeState {
     }
 
     fn may_wait_for_ring(&self, admitted: &AdmittedRequest) -> bool {
-        admitted.owners.iter().all(|&owner| self.can_ask(owner))
-            && self.admission().is_ok()
+        admitted.owners.iter().all(|&owner| self.can_ask(owner)) && self.may_retry(admitted)
+    }
+
+    fn may_retry(&self, admitted: &AdmittedRequest) -> bool {
+        self.admission().is_ok()
             && !self.placement.is_switching(admitted.target.namespace)
             && self.keeps(Safeguard::RingRetries)
     }
@@ -63,12 +66,17 @@ impl AdmittedRequest {
     }
 
     /// Gives a whole further timeout to a request that has not run, because a large collection was still being loaded or
-    /// fetched. Returns false if its client has set the timeout, an owner has failed, or it has had all its time.
+    /// fetched. One failed owner or link does not prevent that, because a failure is a usual cause of loads. Returns false if its
+    /// client has set the timeout, too few owners are reachable, or it has had all its time.
     pub fn wait_for_load(&mut self, state: &NodeState) -> bool {
         let deadline_ms = self.deadline(state).for_ring_change();
+        let is_reachable = |level| {
+            self.sets.is_reached(level, &self.centres, &self.owners, |it| state.can_ask(it))
+        };
         let waits = self.has_default_timeout
             && deadline_ms >= state.now.mono_ms + u64::from(state.options.request_timeout_ms)
-            && state.may_wait_for_ring(self);
+            && [self.r, self.w].into_iter().all(is_reachable)
+            && state.may_retry(self);
         if waits {
             self.deadline_mono_ms = deadline_ms;
         }

@@ -14,6 +14,7 @@ use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::options::Options;
 use moim_protocol::program::Program;
+use moim_protocol::rule::Safeguard;
 use moim_protocol::status::{NodeStats, STALLED_MS, TransferReason};
 use moim_protocol::{Input, Outcome, Request};
 
@@ -25,6 +26,7 @@ use crate::world::clients::is_definite;
 use crate::world::clock::Clock;
 use crate::world::disk::Disk;
 use crate::world::kinds::Kind;
+use crate::world::network::Cut;
 use crate::world::server::LongTurn;
 use crate::world::{World, consistent};
 
@@ -312,6 +314,30 @@ fn a_slot_serves_its_other_keys_while_a_collection_loads() {
     stage.restart(&nodes);
     assert_serves_other_keys(&mut stage, &nodes);
     assert_eq!(stage.total(|it| it.collections_loaded), 3);
+}
+
+#[test]
+fn a_request_waits_for_a_slow_load_beside_a_failed_link_or_owner() {
+    let pop = |is_crash, mutation| {
+        let mut stage = Stage::new(AVAILABLE, |it| it.mutation = mutation);
+        let nodes @ [a, b, _] = stage.nodes;
+        stage.fill(a, "{t}list");
+        stage.restart(&nodes);
+        if is_crash {
+            stage.world.crash_now(a, false);
+        } else {
+            stage.world.network.cut((a, b), Cut::Lose);
+            stage.world.network.cut((b, a), Cut::Lose);
+        }
+        wait(&mut stage.world, 6 * SECOND_US);
+        // The load outlasts one timeout.
+        stage.slow_pages(110);
+        stage.call(b, "lpop {t}list").map(|job| number(&job))
+    };
+    for is_crash in [false, true] {
+        assert_eq!(pop(is_crash, None), Ok(0));
+        assert_eq!(pop(is_crash, Some(Mutation::Unguarded(Safeguard::RingRetries))), Err(true));
+    }
 }
 
 #[test]
