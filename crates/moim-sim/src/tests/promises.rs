@@ -56,6 +56,21 @@ fn paged_queues_keep_their_wake_ups_and_ids() {
     }
 }
 
+/// Only the volumes of a group that its owner is copying may be incomplete.
+#[test]
+#[ignore = "slow"]
+fn pages_are_audited_in_every_batch_except_in_an_unfinished_copy() {
+    let report = run(Settings {
+        operations: 1_000,
+        workload: Some(Workload::Consistent),
+        pages: true,
+        ..Settings::of_seed(7_202_004)
+    });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    let audited = report.tally.get("volumes of pages audited");
+    assert!(audited > Some(&100), "only {audited:?} volumes were audited");
+}
+
 /// Checks a run in which further servers join a lone one.
 fn check_growth(seed: u64, workload: Workload, layout: &str) {
     let report = run(Settings {

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use moim_core::object::paged::{Background, Miss, NAME_BYTES, Name, PageSource};
+use moim_node::salvage;
 use moim_protocol::keyspace;
 use moim_storage::{Family, Write};
 
@@ -175,11 +176,9 @@ impl World {
             let disk = &self.servers[node].disk;
             let Some((key, stub)) = disk.stub_of_rows(prefix) else { continue };
             // The copy of a group is incomplete until its last entry. The final audit compares those rows.
-            // A slow start can cause a copy too.
-            let may_copy = !self.faults.is_empty()
-                || self.plan.shape.manners != [0; 3]
-                || self.tally.contains_key("pages of groups");
-            if self.plan.groups.is_some() && may_copy {
+            let group = keyspace::place_of(&key).map(|it| keyspace::group_key(it.0, None));
+            if group.and_then(|it| disk.get(Family::Meta, &it)).is_some_and(salvage::is_copying) {
+                self.count("volumes of pages in unfinished copies");
                 continue;
             }
             if let Err(what) = disk.pages_of(&key, &stub).audit(&stub, is_new) {

@@ -61,6 +61,11 @@ pub fn time_of_keys(state: Bytes) -> Hlc {
     if hard.is_copying && hard.damaged.is_none() { Hlc::ZERO } else { hard.applied.time }
 }
 
+/// Whether a group with this stored state is in the middle of a copy.
+pub fn is_copying(state: Bytes) -> bool {
+    HardState::salvage(state, &[]).is_copying
+}
+
 /// Decodes the states among meta entries. An accepted entry that is missing counts as not accepted.
 fn states(meta: &BTreeMap<Bytes, Bytes>) -> SlabMap<Place, HardState> {
     let (from, to) = keyspace::groups_range();

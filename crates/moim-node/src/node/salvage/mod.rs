@@ -40,6 +40,7 @@ use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::stored::StoredObject;
 use moim_protocol::wire::StoredVotes;
 use moim_steps::consensus::salvage as groups;
+pub use moim_steps::consensus::salvage::is_copying;
 use moim_storage::salvage::{LostRange, Owner, Report};
 use moim_storage::{Batch, Durability, Engine, Family, PageLimit, StorageError, Write};
 
