@@ -41,7 +41,12 @@ pub struct Listings {
     pub scans: Option<Vec<ScanListing>>,
     /// The answers for scripts, or `None` if the program has no script.
     pub answers: Option<Arc<Answers>>,
+    /// The listed keys that may expire before the program runs.
+    pub deadlines: Deadlines,
 }
+
+/// Keys with their deadlines, in Unix milliseconds.
+pub type Deadlines = Arc<[(Bytes, u64)]>;
 
 /// The keys that match a query within a part of the order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +69,9 @@ pub struct KeyQuery {
 }
 
 impl KeyQuery {
+    /// The query of `KEYS *`.
+    pub const ALL: Self = Self { pattern: Bytes::from_static(b"*"), only: None };
+
     /// The query of `FLUSHDB`. It differs from that of `KEYS *`, which covers only one node on the cluster port.
     pub const FLUSH: Self = Self { pattern: Bytes::from_static(b"****************"), only: None };
 
@@ -81,7 +89,7 @@ impl Listings {
 
     /// Forgets the listed keys and their count, so that the program asks for them again.
     pub fn clear(&mut self) {
-        self.count = None;
+        (self.count, self.deadlines) = Default::default();
         self.patterns.clear();
         self.scans.iter_mut().for_each(Vec::clear);
     }
@@ -155,15 +163,17 @@ fn within_prefix(
     corrected(keys, query, &found.into_iter().cloned().collect::<Vec<_>>()).map(Some)
 }
 
-/// Corrects a listing by the keys that the program has seen or written.
+/// Corrects a listing by the keys that have expired, and by those that the program has seen or written.
 fn corrected(keys: &mut Keys, query: &KeyQuery, listed: &[Bytes]) -> Result<Vec<Bytes>, Reply> {
     let (mut glob, only) = (Glob::new(query.glob()), query.only);
     let prefix = literal_prefix(&query.pattern);
     let steps_of =
         |key: &Bytes| if key.starts_with(prefix) { 100 + glob.steps(key.len()) } else { 10 };
     let steps: usize = keys.known().map(|(key, _)| steps_of(key)).sum();
-    keys.spend((steps + 100 * listed.len()) as u64)?;
+    let deadlines = listings(keys)?.deadlines;
+    keys.spend((steps + 100 * listed.len() + deadlines.len()) as u64)?;
     let mut exists: BTreeMap<&Bytes, bool> = listed.iter().map(|key| (key, true)).collect();
+    exists.extend(deadlines.iter().filter(|it| it.1 <= keys.now_ms()).map(|it| (&it.0, false)));
     let is_wanted = |kind: Option<KeyType>| kind.is_some() && (only.is_none() || kind == only);
     let known = keys
         .known()
@@ -254,7 +264,11 @@ fn scan_page(
 }
 
 fn dbsize(keys: &mut Keys, _arguments: Arguments<'_>) -> Answer {
-    let Some(count) = listings(keys)?.count else {
+    let listings = listings(keys)?;
+    if listings.patterns.iter().any(|it| it.0 == KeyQuery::ALL) {
+        return all_matches(keys, &KeyQuery::ALL).map(|found| Reply::count(found.len()));
+    }
+    let Some(count) = listings.count else {
         return Err(keys.refuse(Refusal::Needs(Need::Count)));
     };
     keys.spend(100 * keys.key_count() as u64)?;
@@ -285,21 +299,6 @@ fn flushdb(keys: &mut Keys, arguments: Arguments<'_>) -> Answer {
         keys.delete(&key)?;
     }
     Ok(Reply::OK)
-}
-
-impl Keys {
-    /// Runs a script's `FLUSHALL`. The step empties its own namespace, and the client's node then empties the others.
-    pub fn flush_all(&mut self, arguments: Arguments<'_>) -> Reply {
-        // An older node rejects the script here.
-        let consent = self.ask_client_node(arguments);
-        if consent.is_error() {
-            return consent;
-        }
-        let row = COMMANDS.iter().find(|it| it.name == "flushdb").expect("the table has FLUSHDB");
-        let reply = row.call(self, arguments);
-        self.flushes_all |= !reply.is_error();
-        reply
-    }
 }
 
 fn ping(_keys: &mut Keys, arguments: Arguments<'_>) -> Answer {

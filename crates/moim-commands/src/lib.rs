@@ -96,7 +96,7 @@ pub use keys::{
     Refusal, Rules, SMALL_KEYS_MAX, Set, SizeLimits, SortedSet, Value, View, WRITTEN_BYTES_MAX,
     Want,
 };
-pub use keyspace::{KeyQuery, Listings, ScanListing, check_flush};
+pub use keyspace::{Deadlines, KeyQuery, Listings, ScanListing, check_flush};
 pub use moim_core::object::stream::Stream;
 pub use moim_core::object::{Amount, Contents, Kind};
 pub use reply::{Protocol, Reply};

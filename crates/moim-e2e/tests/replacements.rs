@@ -159,24 +159,50 @@ fn a_large_flush_works_while_a_server_is_paused() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
-fn a_script_flushes_all_databases_only_if_it_takes_effect() -> Result<()> {
+fn flushall_changes_nothing_if_it_cannot_be_atomic() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;
-    for server in 1..=3 {
-        let client = &mut cluster.redis(server)?;
-        check(client, "SELECT 1; SET other 1; SELECT 0; SET own 1", "OK")?;
-        check(
-            client,
-            "EVAL redis.call('flushall')redis.call('move','own',1) 0",
-            "nothing was changed",
-        )?;
-        check(client, "MULTI; EVAL redis.call('flushall') 0; EXEC", "nothing was changed")?;
-        check(client, "SELECT 1; KEYS *", "['other']")?;
-        check(
-            client,
-            "SELECT 0; EVAL redis.call('flushall')redis.call('set','k',1) 0; KEYS *",
-            "['k']",
-        )?;
-        check(client, "SELECT 1; KEYS *", "[]")?;
+    cluster.shell(1, "moim namespace create jobs --for queue")?.successful()?;
+    let client = &mut cluster.redis(1)?;
+    check(client, "SELECT jobs; SET job 1; SELECT 0; SET own 1", "OK")?;
+    check(client, "EVAL redis.call('flushall') 0", "nothing was changed")?;
+    check(client, "FLUSHALL", "nothing was changed. Send FLUSHDB to each")?;
+    check(client, "KEYS *", "['own']")?;
+    check(client, "FLUSHDB; SELECT jobs; KEYS *", "['job']")?;
+    check(client, "FLUSHALL; KEYS *", "[]")
+}
+
+/// A client writes to two databases in turn, and then reads both. If an earlier key has survived, so must each later one.
+#[test]
+#[ignore = "long"]
+fn flushall_empties_all_databases_at_one_moment() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    let flusher = &mut cluster.redis(1)?;
+    let mut clients = [cluster.redis(2)?, cluster.redis(3)?];
+    check(&mut clients[0], "SELECT 3", "OK")?;
+    check(&mut clients[1], "SELECT 12", "OK")?;
+    for round in 0..18 {
+        // The flush begins with keys in no database, in one, or in both.
+        for client in &mut clients[..round % 3] {
+            check(client, "SET old 1", "OK")?;
+        }
+        flusher.send(&command(&["FLUSHALL"]))?;
+        let (mut written, mut is_flushed) = (0, false);
+        while flusher.is_idle()? {
+            let client = &mut clients[written % 2];
+            if round % 3 == 2 {
+                let is_gone = client.expect(&["EXISTS", "old"])? == Reply::Integer(0);
+                ensure!(is_gone || !is_flushed, "one database is flushed, and the other is not");
+                is_flushed = is_gone;
+            }
+            client.expect(&["SET", &written.to_string(), "1"])?;
+            written += 1;
+        }
+        let reply = flusher.receive()?;
+        ensure!(reply.is_ok(), "{reply}");
+        let exists =
+            |at: usize| Ok(clients[at % 2].expect(&["DEL", &at.to_string()])? == Reply::Integer(1));
+        let survivors = (0..written).map(exists).collect::<Result<Vec<_>>>()?;
+        ensure!(survivors.is_sorted(), "an earlier key has survived a later one: {survivors:?}");
     }
     Ok(())
 }
@@ -237,6 +263,22 @@ fn a_crash_during_swapdb_or_flushdb_leaves_whole_databases() -> Result<()> {
             found == done.map(Reply::Integer) || (is_unchanged && !is_acknowledged),
             "{found:?}"
         );
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_crash_during_flushall_empties_all_databases_or_none() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    for (victim, records) in [(1, 2), (1, 1), (3, 1)] {
+        let client = &mut cluster.redis(2)?;
+        check(client, "FLUSHALL; SELECT 1; SET other 1; SELECT 0", "OK")?;
+        fill(client, 300)?;
+        let is_acknowledged = kill_during(&cluster, &["FLUSHALL"], victim, records)?;
+        let found = sizes(&cluster, ["0", "1"])?;
+        let is_unchanged = found == [300, 1].map(Reply::Integer) && !is_acknowledged;
+        ensure!(is_unchanged || found == [0, 0].map(Reply::Integer), "{found:?}");
     }
     Ok(())
 }

@@ -53,6 +53,8 @@ pub enum Step {
         since: u64,
         /// Whether the member must still have its hold.
         is_held: bool,
+        /// The keys that may expire within this many milliseconds count as changed too.
+        ahead_ms: u32,
     },
     /// Keep the hold for this many milliseconds even if the router falls silent, because its write may still take effect.
     Reserve(u32),

@@ -159,6 +159,11 @@ impl Action {
             _ => &[],
         }
     }
+
+    /// Whether a program carries listed keys or their count.
+    pub fn has_listings(&self) -> bool {
+        self.programs().iter().flat_map(|it| &it.code.listings).any(|it| !it.is_empty())
+    }
 }
 
 impl Request {

@@ -416,6 +416,14 @@ rules! {
     FrozenPins "guard-frozen-pins",
     /// A member that holds a namespace for a listing defers the messages of the members that do not.
     AbsentMembersWait "guard-absent-members-wait",
+    /// A member that holds a namespace accepts no new connection of a peer, which may have forgotten the hold.
+    ReturningMembersWait "guard-returning-members-wait",
+    /// A hold waits for the updates that read their keys in other regions before their steps.
+    HeldRemoteReads "guard-held-remote-reads",
+    /// A consistent group does not run a program with listings after its deadline, even if its message was delayed.
+    HeldDeadlines "guard-held-deadlines",
+    /// A program does not see the listed keys that have expired before its step.
+    ListedDeadlines "guard-listed-deadlines",
     /// A listing reads the keys again that have appeared or vanished while it ran.
     ListedChanges "guard-listed-changes",
     /// A program that has listed keys runs while all members hold their other requests.

@@ -80,16 +80,6 @@ impl Client for Connection {
         self.server.drop_client_caches();
     }
 
-    fn flush_others(
-        self: Rc<Self>,
-        namespace: NamespaceId,
-    ) -> LocalFuture<'static, Result<(), Reply>> {
-        Box::pin(async move {
-            access::note_script_flush(&self);
-            flush::flush_others(&self, namespace).await
-        })
-    }
-
     fn replace_keys<'a>(
         &'a self,
         walk: Walk,

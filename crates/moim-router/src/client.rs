@@ -79,14 +79,6 @@ pub trait Client {
     /// Called after a transaction's step may have run `FLUSHDB`.
     fn note_flushed(&self, _namespace: NamespaceId) {}
 
-    /// Empties all namespaces except this one, after a script has called `FLUSHALL` in it.
-    fn flush_others(
-        self: Rc<Self>,
-        _namespace: NamespaceId,
-    ) -> LocalFuture<'static, Result<(), Reply>> {
-        Box::pin(async { Err(unsupported()) })
-    }
-
     /// Lets `fill` write to an empty generation, which then replaces the keys of the walk's namespace. Returns `None` without
     /// calling `fill` if that is impossible, or if the namespace has at most `few_keys`.
     fn replace_keys<'a>(

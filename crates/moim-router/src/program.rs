@@ -147,6 +147,35 @@ impl Plan {
         self.check_keys(connection)
     }
 
+    /// Lists the keys of a lone `FLUSHDB`.
+    pub(crate) async fn list_flushed(
+        &mut self,
+        connection: &Connection,
+        lister: &mut Lister,
+    ) -> Result<(), Reply> {
+        self.supply_need(connection, &Need::Listing(KeyQuery::FLUSH), lister).await
+    }
+
+    /// Implements [`crate::keyspace::flush::Step::hold`].
+    pub(crate) async fn hold_flushed(
+        &mut self,
+        connection: &Connection,
+        lister: &mut Lister,
+    ) -> Result<Option<bool>, Reply> {
+        let (listings, named) =
+            (self.program.code.listings.get_or_insert_default(), self.template.namespace);
+        lister.hold(listings, true, &|| connection.current(named)).await?;
+        Ok(listings.flushed().map(|keys| !keys.is_empty()))
+    }
+
+    /// Runs a program that has its listings already.
+    pub(crate) async fn run_held(mut self, connection: &Connection, lister: Lister) -> Reply {
+        match self.attempt_in_hold(connection, lister).await {
+            Ok((outcome, lister)) => self.run_rounds(connection, outcome, lister).await,
+            Err(error) => error,
+        }
+    }
+
     /// Asks the owner for a wake-up if the program finds nothing (see [`crate::blocking`]).
     pub(crate) fn wanting_wake_up(mut self) -> Self {
         self.program.code.wants_wake_up = true;
@@ -244,7 +273,7 @@ impl Plan {
             let outcome = across::run(connection, &self.template, &self.program, writes).await;
             match self.supply(connection, &outcome, &mut Lister::default()).await {
                 Ok(true) => {}
-                Ok(false) => return self.reply(outcome, connection).await,
+                Ok(false) => return self.reply(outcome, connection),
                 Err(error) => return error,
             }
         }
@@ -253,7 +282,7 @@ impl Plan {
 
     /// Continues from the outcome of an attempt until the program has its reply.
     pub(crate) async fn resume(mut self, connection: &Connection, outcome: Outcome) -> Reply {
-        let reply = self.run_rounds(connection, outcome).await;
+        let reply = self.run_rounds(connection, outcome, Lister::default()).await;
         if !self.program.code.is_copy() || limit_of(&reply).is_none() {
             return reply;
         }
@@ -261,10 +290,14 @@ impl Plan {
     }
 
     /// Sends the program again until it needs nothing more.
-    async fn run_rounds(&mut self, connection: &Connection, mut outcome: Outcome) -> Reply {
+    async fn run_rounds(
+        &mut self,
+        connection: &Connection,
+        mut outcome: Outcome,
+        mut lister: Lister,
+    ) -> Reply {
         // A program without keys has not reached the node yet.
         self.program.is_counted = !self.program.keys.is_empty();
-        let mut lister = Lister::default();
         for _ in 0..ROUNDS_MAX {
             let _turn = match self.supply(connection, &outcome, &mut lister).await {
                 Ok(true) => None,
@@ -283,7 +316,7 @@ impl Plan {
                     return self.run_across(connection, across::Writes::Deletions).await;
                 }
                 Ok(false) if !lister.release().await => return Reply::error(HOLD_LAPSED),
-                Ok(false) => return self.reply(outcome, connection).await,
+                Ok(false) => return self.reply(outcome, connection),
                 Err(error) => return error,
             };
             if !lister.has_moment() {
@@ -340,14 +373,8 @@ impl Plan {
             && self.program.code.reply_bytes_max < connection.router.settings.output_bytes_max
     }
 
-    async fn reply(&self, mut outcome: Outcome, connection: &Connection) -> Reply {
+    fn reply(&self, mut outcome: Outcome, connection: &Connection) -> Reply {
         connection.take_script_report(self.template.namespace, &mut outcome);
-        if matches!(outcome, Outcome::Ran(ProgramResult::Done { flushes_all: true, .. }))
-            && let Err(error) =
-                Rc::clone(&connection.client).flush_others(self.template.namespace).await
-        {
-            return crate::failure::done_in_part(&error);
-        }
         Shape::Program.reply(outcome, self.template.namespace, &connection.router.node)
     }
 
@@ -429,14 +456,6 @@ impl Plan {
                             self.switch_to(connection, name)?;
                         }
                     }
-                }
-                // The transaction's commands in other databases would not keep their order with the flush.
-                Need::Reply(words)
-                    if self.program.code.is_transaction && words.borrow().is(0, "flushall") =>
-                {
-                    return Err(Reply::error(
-                        "ERR This Redis command is not allowed from script: a script in a transaction cannot call FLUSHALL; nothing was changed. Queue FLUSHALL as a command of its own",
-                    ));
                 }
                 need @ (Need::Reply(_) | Need::Subscribers(_)) => {
                     let client = Rc::clone(&connection.client);

@@ -117,8 +117,6 @@ pub struct Keys {
     preview: Option<std::sync::Arc<dyn Preview>>,
     run: Run,
     pub(crate) outbox: crate::publish::Outbox,
-    /// Whether the running program has called `FLUSHALL`.
-    pub(crate) flushes_all: bool,
     pub(crate) guard: crate::acl::Guard,
     pub(crate) recorded: Option<crate::program::RecordedCalls>,
     pub(crate) selected: crate::program::Selected,

@@ -18,6 +18,7 @@ const LAYOUT: u8 = 1;
 const IGNORES_LIMIT: u8 = 128;
 const HAS_TICKET: u8 = 64;
 const HAS_SCANS: u8 = 32;
+const HAS_DEADLINES: u8 = 16;
 const HAS_SCRIPT_OPTIONS: u8 = 8;
 
 const RESP3: u8 = 1;
@@ -42,7 +43,9 @@ impl Code {
             | mark(TRACED, self.caller.is_some())
             | mark(HAS_ANSWERS, answers.is_some())
             | mark(RESTRICTED, self.permissions.is_some());
+        let deadlines = self.listings.as_ref().map_or(&[][..], |listings| &listings.deadlines);
         let flags = mark(IGNORES_LIMIT, self.ignores_limit)
+            | mark(HAS_DEADLINES, !deadlines.is_empty())
             | mark(HAS_SCANS, self.listings.as_ref().is_some_and(|it| it.scans.is_some()))
             | mark(HAS_TICKET, self.ticket.is_some())
             | mark(HAS_SCRIPT_OPTIONS, self.script_options.is_some());
@@ -70,6 +73,10 @@ impl Code {
         if let Some(answers) = answers {
             put_answers(out, answers);
         }
+        if !deadlines.is_empty() {
+            put_list(out, deadlines.iter().map(|it| &*it.0));
+            deadlines.iter().for_each(|it| out.put_varint(it.1));
+        }
         if let Some(listings) = self.listings.as_ref().filter(|listings| !listings.is_empty()) {
             out.put_varint(listings.count.map_or(0, |count| count + 1));
             out.put_varint(listings.patterns.len() as u64);
@@ -87,7 +94,9 @@ impl Code {
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let layout = reader.u8("layout")?;
-        if layout & !(IGNORES_LIMIT | HAS_TICKET | HAS_SCANS | HAS_SCRIPT_OPTIONS) != LAYOUT {
+        if layout & !(IGNORES_LIMIT | HAS_TICKET | HAS_SCANS | HAS_DEADLINES | HAS_SCRIPT_OPTIONS)
+            != LAYOUT
+        {
             return Err(DecodeError::Invalid("layout"));
         }
         let marks = reader.u8("marks")?;
@@ -109,12 +118,15 @@ impl Code {
             commands.push(OwnedArguments::decode(&mut reader)?);
         }
         let answers = (marks & HAS_ANSWERS != 0).then(|| answers(&mut reader)).transpose()?;
+        let expiring = if layout & HAS_DEADLINES == 0 { Vec::new() } else { list(&mut reader)? };
+        let deadlines = expiring.into_iter().map(|key| Ok((key, reader.varint("deadline")?)));
+        let deadlines = deadlines.collect::<Result<_, DecodeError>>()?;
         let listings = if marks & MAY_LIST == 0 {
             None
         } else {
             let listings = listings(&mut reader)?;
             let scans = (layout & HAS_SCANS != 0).then(|| scans(&mut reader)).transpose()?;
-            Some(Listings { scans, answers, ..listings })
+            Some(Listings { scans, answers, deadlines, ..listings })
         };
         reader.finish()?;
         let (is_transaction, wants_wake_up) = (marks & TRANSACTION != 0, marks & WAKE_UP != 0);

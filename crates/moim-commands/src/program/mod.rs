@@ -196,7 +196,6 @@ impl Code {
         let options = self.script_options.as_deref();
         keys.guard = Guard::new(self.permissions.clone(), options.and_then(|it| it.user.clone()));
         keys.recorded = options.is_some_and(|it| it.is_monitored).then(RecordedCalls::default);
-        keys.flushes_all = false;
         keys.check_room_for_program(self);
         let (mut out, mut has_failed_script) = (Output::default(), false);
         if self.is_transaction {
@@ -229,13 +228,7 @@ impl Code {
         let report = ScriptReport::of(keys.guard.take_denial(), keys.recorded.take());
         let reply = if keys.is_refused() { out.encoded } else { out.finish(self.protocol) };
         let ticket = if published.is_empty() { None } else { self.ticket.clone() };
-        ProgramResult::Done {
-            reply: reply.into(),
-            published,
-            ticket,
-            report,
-            flushes_all: keys.flushes_all,
-        }
+        ProgramResult::Done { reply: reply.into(), published, ticket, report }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The result of a program, and its bytes between nodes.
 //!
-//! A reply travels as its RESP bytes. The mark of `FLUSHALL`, a ticket, published messages, a denial and then recorded commands may precede it, each
+//! A reply travels as its RESP bytes. A ticket, published messages, a denial and then recorded commands may precede it, each
 //! after a tag. A need is sent in place of the reply. No RESP reply begins with one of the tags.
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ mod tag {
     pub(super) const TICKET: u8 = 9;
     pub(super) const DENIED: u8 = 16;
     pub(super) const CALLS: u8 = 17;
-    pub(super) const FLUSHES_ALL: u8 = 18;
+    // Version 0.7.0 uses 18.
 }
 
 /// The reasons of a denial, at the positions that encode them.
@@ -46,8 +46,6 @@ pub enum ProgramResult {
         ticket: Option<Box<MessageTicket>>,
         /// The facts about its scripts that the client's node logs.
         report: Option<Box<ScriptReport>>,
-        /// Whether a script has called `FLUSHALL`, so that the client's node must empty the other namespaces.
-        flushes_all: bool,
     },
     /// The program did not run, because a watched key has changed.
     WatchedKeyChanged,
@@ -58,13 +56,7 @@ pub enum ProgramResult {
 impl ProgramResult {
     /// A result that consists of a reply only.
     pub fn of(reply: impl Into<EncodedReply>) -> Self {
-        Self::Done {
-            reply: reply.into(),
-            published: Vec::new(),
-            ticket: None,
-            report: None,
-            flushes_all: false,
-        }
+        Self::Done { reply: reply.into(), published: Vec::new(), ticket: None, report: None }
     }
 
     /// The reply, if the program has one.
@@ -108,8 +100,8 @@ impl ProgramResult {
             Self::Needs(Need::Subscribers(Channel { is_sharded, name })) => {
                 (vec![tag::SUBSCRIBERS, u8::from(*is_sharded)], name.clone())
             }
-            Self::Done { reply, published, ticket, report, flushes_all } => (
-                encode_prefix(*flushes_all, ticket.as_deref(), published, report.as_deref()),
+            Self::Done { reply, published, ticket, report } => (
+                encode_prefix(ticket.as_deref(), published, report.as_deref()),
                 reply.as_bytes().clone(),
             ),
         };
@@ -149,10 +141,6 @@ impl ProgramResult {
     fn decode_done(mut bytes: Bytes) -> Option<Self> {
         let (mut published, mut denied) = (Vec::new(), None);
         let mut ticket = None;
-        let flushes_all = bytes.first() == Some(&tag::FLUSHES_ALL);
-        if flushes_all {
-            bytes = bytes.slice(1..);
-        }
         if bytes.first() == Some(&tag::TICKET) {
             let mut reader = Reader::new(bytes.slice(1..));
             ticket = Some(Box::new(MessageTicket::decode(&mut reader).ok()?));
@@ -176,21 +164,17 @@ impl ProgramResult {
             bytes = reader.rest();
         }
         let report = ScriptReport::of(denied, calls);
-        Some(Self::Done { reply: bytes.into(), published, ticket, report, flushes_all })
+        Some(Self::Done { reply: bytes.into(), published, ticket, report })
     }
 }
 
 /// The bytes in front of a reply. Most replies have none.
 fn encode_prefix(
-    flushes_all: bool,
     ticket: Option<&MessageTicket>,
     published: &[Publication],
     report: Option<&ScriptReport>,
 ) -> Vec<u8> {
     let mut out = Vec::new();
-    if flushes_all {
-        out.push(tag::FLUSHES_ALL);
-    }
     if let Some(ticket) = ticket {
         out.push(tag::TICKET);
         ticket.encode(&mut out);
@@ -227,7 +211,6 @@ mod tests {
             published: vec![message],
             ticket: None,
             report,
-            flushes_all: false,
         };
         for (result, bytes) in [
             (ProgramResult::WatchedKeyChanged, None),

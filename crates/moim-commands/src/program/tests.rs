@@ -116,9 +116,12 @@ fn listings_show_the_writes_of_their_program() {
     let needs = |need| Err(Unfinished::Refused(Refusal::Needs(need)));
     let query = KeyQuery { pattern: "*".into(), only: None };
     assert_eq!(run(&code, &mut keys), needs(Need::Listing(query.clone())));
-    let patterns = vec![(query, ["a".into(), "c".into()].into())];
-    code.listings = Some(Listings { patterns: patterns.clone(), ..Listings::default() });
-    assert_eq!(run(&code, &mut keys), needs(Need::Count));
+    assert_eq!(
+        run(&Code { commands: code.commands[3..].to_vec(), ..code.clone() }, &mut keys),
+        needs(Need::Count)
+    );
+    let patterns = vec![(query, ["a".into(), "c".into(), "expired".into()].into())];
+    let deadlines = [("c".into(), NOW_MS + 1), ("expired".into(), NOW_MS)].into();
     let order = crate::KeyOrder {
         partitions: moim_core::ring::PartitionCount::DEFAULT,
         only_slot: Slot::new(0),
@@ -126,7 +129,7 @@ fn listings_show_the_writes_of_their_program() {
     let (query, listed) = patterns[0].clone();
     let extent = crate::Extent { order, from: 1, next: 2 };
     let scans = Some(vec![crate::ScanListing { query, extent, keys: listed }]);
-    code.listings = Some(Listings { count: Some(2), patterns, scans, answers: None });
+    code.listings = Some(Listings { count: Some(3), patterns, scans, answers: None, deadlines });
     assert_eq!(run(&code, &mut keys).unwrap(), "*4 :1 +OK *2 $1 b $1 c :2 ");
     let mut bytes = Vec::new();
     code.encode(&mut bytes);

@@ -2,11 +2,12 @@
 //!
 //! A hold ends by itself if its router's node falls silent, or does not renew its lease. A hold that is reserved for a
 //! write first waits until that write can no longer take effect.
+//!
+//! A peer that connects during a hold may have restarted and forgotten it. That peer counts as down until the hold ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use moim_commands::Listings;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Effect, Input, Outcome, ReplicaError, Request, RequestId};
 use moim_protocol::cut::CutMessage;
@@ -37,7 +38,7 @@ const REST_CREDIT_MS: u64 = 50;
 /// The longest rest, in milliseconds.
 const REST_MS_MAX: u64 = 1_000;
 
-/// The holds end if more messages of absent members wait.
+/// An absent member is disconnected if more messages wait.
 const DEFERRED_MAX: usize = 16_384;
 
 #[derive(Debug, Default)]
@@ -45,8 +46,8 @@ pub(super) struct Moments {
     by_origin: BTreeMap<NamespaceId, Database>,
     /// The questions of this node's router, each with the node that it was sent to, and its deadline.
     asked: BTreeMap<RequestId, (NodeId, u64)>,
-    /// The messages of absent members.
-    deferred: Vec<(NodeId, Message)>,
+    /// The hellos and messages of absent members.
+    deferred: Vec<(NodeId, Input)>,
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +56,8 @@ struct Database {
     claims: Vec<Claim>,
     requests: Vec<Input>,
     absent: Vec<NodeId>,
+    /// The absent members that have connected during the hold.
+    returned: Vec<NodeId>,
     /// The unanswered requests that have begun while a hold waited for a switch.
     running: BTreeSet<RequestId>,
     /// The start of the current turn, and its factor of rest.
@@ -307,17 +310,35 @@ impl Node {
             Input::Peer(from, _)
                 if moments.by_origin.values().any(|it| it.absent.contains(from)) =>
             {
-                let Input::Peer(from, message) = input else { return None };
-                moments.deferred.push((from, message));
+                let from = *from;
+                moments.deferred.push((from, input));
+                if moments.deferred.len() > DEFERRED_MAX {
+                    let reason =
+                        "too many of its messages wait for a command that holds a database";
+                    self.state.effects.push(Effect::Disconnect(from, reason.to_owned()));
+                    self.on_peer_down(from);
+                }
+                return None;
+            }
+            Input::PeerUp(hello) if self.state.keeps(Safeguard::ReturningMembersWait) => {
+                let peer = hello.info.member.node;
+                for database in moments.by_origin.values_mut().filter(|it| it.is_held()) {
+                    database.absent.push(peer);
+                    database.returned.push(peer);
+                }
+                if !moments.by_origin.values().any(|it| it.returned.contains(&peer)) {
+                    return Some(input);
+                }
+                self.on_peer_down(peer);
+                self.moments.deferred.push((peer, input));
                 return None;
             }
             _ => return Some(input),
         };
-        let mut listings = request.action.programs().iter().flat_map(|it| &it.code.listings);
         let origin = self.state.placement.policy(request.namespace).map(Namespace::origin);
         let database = origin.and_then(|it| moments.by_origin.get_mut(&it));
         if let Some(database) = database.filter(|_| request.action.is_of_key()) {
-            if database.makes_wait() && listings.all(Listings::is_empty) {
+            if database.makes_wait() && !request.action.has_listings() {
                 database.requests.push(input);
                 return None;
             } else if database.claims.iter().any(|it| it.awaits_switch.is_some()) {
@@ -407,12 +428,16 @@ impl Node {
                 claims[at].reserved_mono_ms = now_ms + u64::from(lasts_ms);
                 Answer::Done
             }
-            (Step::Changes { since, .. }, Some(at)) => {
+            (Step::Changes { since, ahead_ms, .. }, Some(at)) => {
                 let claim = &mut claims[at];
                 claim.since = since;
                 let log = logs.entry(claim.namespace).or_default();
                 log.expire(state.now.wall_ms);
-                let changes = |keys| Answer::Changes { keys, until: log.next, is_settled };
+                let expiring = log.expiring(state.now.wall_ms + u64::from(ahead_ms), &claim.prefix);
+                let changes = |mut keys: Vec<_>| {
+                    keys.extend(expiring);
+                    Answer::Changes { keys, until: log.next, is_settled }
+                };
                 log.since(since, &claim.prefix).map_or(Answer::Lost, changes)
             }
             (Step::Release, Some(at)) => {
@@ -442,13 +467,13 @@ impl Node {
             let end_ms = |it: &Claim| it.until_mono_ms.max(it.reserved_mono_ms);
             database.claims.retain(|it| now_ms < end_ms(it) && !is_halted);
             for claim in &mut database.claims {
-                let is_left = !self.state.can_ask(claim.via) && claim.reserved_mono_ms <= now_ms;
-                if is_left || moments.deferred.len() > DEFERRED_MAX {
+                if !self.state.can_ask(claim.via) && claim.reserved_mono_ms <= now_ms {
                     (claim.turn, claim.hold) = (Grant::None, Grant::None);
                 }
             }
             if database.claims.iter().all(|it| it.hold == Grant::None) {
                 database.absent.clear();
+                database.returned.clear();
             }
             if !database.is_held() {
                 released.append(&mut database.requests);
@@ -460,8 +485,13 @@ impl Node {
                 self.answer_waiting(origin, database);
             }
         }
-        let is_absent = |peer| moments.by_origin.values().any(|it| it.absent.contains(&peer));
-        let messages: Vec<_> = moments.deferred.extract_if(.., |it| !is_absent(it.0)).collect();
+        // Later holds name a peer as absent until its hello has passed, so they must not delay that hello.
+        let waits = |(peer, input): &mut (NodeId, Input)| {
+            let is_hello = matches!(input, Input::PeerUp(_));
+            let mut databases = moments.by_origin.values();
+            databases.any(|it| if is_hello { &it.returned } else { &it.absent }.contains(peer))
+        };
+        let messages: Vec<_> = moments.deferred.extract_if(.., |it| !waits(it)).collect();
         moments.by_origin.retain(|_, it| {
             !it.claims.is_empty()
                 || it.turn.is_some()
@@ -479,7 +509,7 @@ impl Node {
         }
         self.moments = moments;
         let has_work = !released.is_empty() || !messages.is_empty();
-        for input in messages.into_iter().map(|(from, it)| Input::Peer(from, it)).chain(released) {
+        for input in messages.into_iter().map(|it| it.1).chain(released) {
             self.dispatch(input);
             self.run_local();
         }

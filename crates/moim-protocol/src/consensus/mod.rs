@@ -77,6 +77,12 @@ pub struct Submission {
     pub route: Route,
 }
 
+impl Submission {
+    pub(crate) fn has_listings(&self) -> bool {
+        self.request.as_ref().is_some_and(|it| it.action.has_listings())
+    }
+}
+
 /// How an owner treats a [`Submission`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {

@@ -21,6 +21,7 @@ pub use self::catch_up::{CatchUpMessage, ChunkRequest, ElementChunk, LoadRequest
 pub use self::membership::{MembershipMessage, Vote};
 pub use self::overview::clamp_limit;
 pub use self::overview::{KeyEntries, OverviewMessage, ValueSums};
+use crate::consensus::ConsensusMessage;
 use crate::exchange::{Answer, ExchangeQuestion, Terms};
 use crate::failure::ReplicaError;
 pub use crate::ids::OpId;
@@ -171,7 +172,7 @@ pub enum Message {
     /// A message about the elements of a large collection.
     CatchUp(Box<CatchUpMessage>),
     /// A message about consistent groups.
-    Consensus(Box<crate::consensus::ConsensusMessage>),
+    Consensus(Box<ConsensusMessage>),
     /// A message about fenced steps.
     Fence(Box<FenceMessage>),
     /// Asks a replica for its copy of a key.
@@ -332,6 +333,11 @@ impl Message {
             Self::WriteBack { write, .. } => Some(&mut write.budget_ms),
             Self::Relay { write, .. } => Some(&mut write.budget_ms),
             Self::RelayStep(relayed) => Some(&mut relayed.step.budget_ms),
+            // The listings of a program are exact only until its deadline.
+            Self::Consensus(message) => match &mut **message {
+                ConsensusMessage::Submit(_, it) if it.has_listings() => Some(&mut it.budget_ms),
+                _ => None,
+            },
             Self::Fence(message) => match &mut **message {
                 FenceMessage::Group(_, _, GroupMessage::Accept(it)) => it.budget_ms.as_mut(),
                 FenceMessage::Passing(_, request) => request.write_budget_ms_mut(),
@@ -371,7 +377,7 @@ impl Message {
             | Self::Limits(_)
             | Self::Channels(_) => true,
             Self::Consensus(message) => {
-                matches!(**message, crate::consensus::ConsensusMessage::Progress(_))
+                matches!(**message, ConsensusMessage::Progress(_))
             }
             Self::Fence(message) => message.is_about_sender(),
             _ => false,

@@ -26,7 +26,7 @@ enums! {
         0 => Begin(namespace, prefix),
         1 => Turn { is_exclusive },
         2 => Hold { is_exclusive, absent },
-        3 => Changes { since, is_held },
+        3 => Changes { since, is_held, ahead_ms },
         4 => Release,
         5 => Keep,
         6 => End,

@@ -282,7 +282,7 @@ fn moments() -> impl Iterator<Item = CutMessage> {
         Step::Begin(NamespaceId(2), "seat:".into()),
         Step::Turn { is_exclusive: true },
         Step::Hold { is_exclusive: false, absent: vec![NodeId(3)] },
-        Step::Changes { since: 5, is_held: true },
+        Step::Changes { since: 5, is_held: true, ahead_ms: 7 },
         Step::Release,
         Step::Keep,
         Step::End,

@@ -99,12 +99,6 @@ pub(crate) fn deny_queued(connection: &Connection, command: &Command, denial: &D
     ))
 }
 
-/// Logs the `FLUSHALL` of a script.
-pub(crate) fn note_script_flush(connection: &Connection) {
-    let session = connection.session.borrow();
-    connection.server.audit().action(connection.actor(&session.user, "lua"), "runs FLUSHALL");
-}
-
 /// Logs a `FLUSHDB`.
 pub(crate) fn note_flush(connection: &Connection, namespace: NamespaceId) {
     let session = connection.session.borrow();

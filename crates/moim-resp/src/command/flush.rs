@@ -1,9 +1,13 @@
 //! `FLUSHDB` and `FLUSHALL`. A large database gets a new generation if it can (`replacement`). Otherwise one step deletes its keys,
 //! or the command is refused. Only a namespace without moments, or one that goes key by key, is emptied by a walk through its partitions.
 //!
+//! No step can write two namespaces. If several have keys, `FLUSHALL` therefore replaces them all in one change of the cluster record.
+//! It holds the empty ones meanwhile, so that they are empty at the moment of the flush.
+//!
 //! A walk over many keys takes minutes. Once it has made progress, a failed request does not end it: it waits, and
 //! resumes at the page that has failed.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -49,47 +53,40 @@ fn route(call: &Call<'_>, only: Option<NamespaceId>) -> Decided {
     check_flush(call.arguments)?;
     let connection = Rc::clone(call.connection);
     Ok(Route::Task(Box::pin(async move {
-        let is_chosen = |origin| only.is_none_or(|only| only == origin);
         let node = &connection.server.node;
-        if node.namespaces(|all| !all.all().any(|it| is_chosen(it.origin()))) {
+        let origins: BTreeSet<_> = node.namespaces(|all| {
+            let origins = all.all().map(Namespace::origin);
+            origins.filter(|it| only.is_none_or(|only| only == *it)).collect()
+        });
+        if origins.is_empty() {
             return failure::reply(&Failure::NoSuchNamespace, connection.namespace(), node);
         }
-        flush_chosen(&connection, &is_chosen).await.map_or_else(|error| error, |()| Reply::OK)
+        flush(&connection, &origins).await.map_or_else(|error| error, |()| Reply::OK)
     })))
 }
 
-/// Empties all namespaces except one.
-pub(crate) async fn flush_others(
-    connection: &Rc<Connection>,
-    kept: NamespaceId,
-) -> Result<(), Reply> {
-    let kept = connection.routing.origin_of(kept);
-    flush_chosen(connection, &|origin| origin != kept).await
-}
-
-/// A concurrent `SWAPDB` may move keys to a namespace that is emptied already. The flush then starts again.
-async fn flush_chosen(
-    connection: &Rc<Connection>,
-    is_chosen: &dyn Fn(NamespaceId) -> bool,
-) -> Result<(), Reply> {
+/// A `SWAPDB` of namespaces without moments may move keys to one that is emptied already. The flush then starts again.
+async fn flush(connection: &Rc<Connection>, origins: &BTreeSet<NamespaceId>) -> Result<(), Reply> {
     let node = &connection.server.node;
-    let origins: Vec<_> = node
-        .namespaces(|all| all.all().map(Namespace::origin).filter(|it| is_chosen(*it)).collect());
     let swaps = || {
         let swap = |&origin| node.record(|it| Some(it?.replacements.current.of(origin).swap));
         origins.iter().map(swap).collect::<Vec<_>>()
     };
-    let mut has_deleted = false;
+    let (mut used, mut has_deleted) = (BTreeSet::new(), false);
+    let mut error = Reply::error("TRYAGAIN other clients keep swapping or flushing databases");
     for _ in 0..REPLACEMENTS_MAX {
         let before = swaps();
-        if let Err(error) = flush(connection, &origins, &mut has_deleted).await {
-            let is_part = has_deleted && !failure::is_in_doubt(&error);
-            return Err(if is_part { failure::done_in_part(&error) } else { error });
-        } else if origins.len() == 1 || swaps() == before {
-            return Ok(());
+        match attempt(connection, origins, &mut used, &mut has_deleted).await {
+            Ok(true) if origins.len() == 1 || swaps() == before => return Ok(()),
+            Ok(_) => {}
+            Err(failed) => {
+                error = failed;
+                break;
+            }
         }
     }
-    Err(failure::done_in_part(&Reply::error("TRYAGAIN other clients keep swapping databases")))
+    let is_part = has_deleted && !failure::is_in_doubt(&error);
+    Err(if is_part { failure::done_in_part(&error) } else { error })
 }
 
 /// A namespace that is about to be emptied.
@@ -101,68 +98,149 @@ struct Target {
 }
 
 impl Target {
-    fn fits_step(&self, routed: &moim_router::Connection) -> bool {
+    fn has_moments(&self) -> bool {
         self.walk.origin_with_moments().is_some()
+    }
+
+    fn fits_step(&self, routed: &moim_router::Connection) -> bool {
+        self.has_moments()
             && self.keys <= one_step::keys_max(routed, self.walk.template.namespace) as u64
     }
 
-    /// Whether the namespace's settings accept a flush that is not atomic.
-    fn may_walk(&self) -> bool {
+    /// Whether no step can empty the namespace, and its settings accept a flush that is not atomic.
+    fn walks_after(&self, error: &Reply) -> bool {
         let (node, id) = (&self.walk.router.node, self.walk.template.namespace);
-        self.walk.origin_with_moments().is_none()
-            || node.namespaces(|all| all.get(id).is_some_and(Namespace::goes_key_by_key))
+        let goes_key_by_key =
+            node.namespaces(|all| all.get(id).is_some_and(Namespace::goes_key_by_key));
+        error.has_code(&["TOOLARGE"]) && (goes_key_by_key || !self.has_moments())
     }
 }
 
-async fn flush(
+/// Returns false if it has changed nothing, and must be repeated. `used` collects the namespaces with moments that have keys.
+async fn attempt(
     connection: &Rc<Connection>,
-    origins: &[NamespaceId],
+    origins: &BTreeSet<NamespaceId>,
+    used: &mut BTreeSet<NamespaceId>,
     has_deleted: &mut bool,
-) -> Result<(), Reply> {
+) -> Result<bool, Reply> {
     let (server, routed) = (&*connection.server, connection.routed());
-    let (large, left): (Vec<_>, Vec<_>) = targets(connection, origins)
-        .await?
-        .into_iter()
-        .partition(|it| is_worth_replacing(server, it.origin, it.keys, 0));
-    let replaced: Vec<_> = large.iter().map(|it| it.origin).collect();
-    let mut prepared = None;
-    if !replaced.is_empty() {
-        prepared = Prepared::new(server, Replace::Flush(replaced)).await.ok();
+    let targets = targets(connection, origins).await?;
+    // A count can be too high, so it must not cause a refusal.
+    let counted = targets.iter().filter(|it| it.keys > 0 && it.has_moments()).map(|it| it.origin);
+    used.extend(counted.filter(|&it| Prepared::checked(server, Replace::Flush(vec![it])).is_ok()));
+    let mut prepared = prepare(server, &targets, used).await?;
+    let is_replaced =
+        |it: &Target| prepared.as_ref().is_some_and(|all| all.spare(it.origin).is_some());
+    let mut methods = Vec::new();
+    for target in &targets {
+        methods.push(if is_replaced(target) {
+            Method::Replace
+        } else {
+            Method::of(target, &routed).await?
+        });
     }
-    let left: Vec<_> =
-        left.into_iter().chain(large.into_iter().filter(|_| prepared.is_none())).collect();
-    if let Some(refused) = left.iter().find(|it| !it.fits_step(&routed) && !it.may_walk()) {
-        return Err(one_step::too_large(&routed, refused.walk.template.namespace));
+    // The targets ascend, as the holds of other commands do. That prevents a deadlock.
+    let (mut stepped, mut replaced) = (Vec::new(), Vec::new());
+    for (target, method) in targets.iter().zip(&mut methods) {
+        match (method, &mut prepared) {
+            (Method::Step(step), _) => {
+                let Some(has_keys) = step.hold().await? else { return Ok(false) };
+                stepped.extend(has_keys.then_some(target.origin));
+            }
+            (Method::Replace, Some(prepared)) => {
+                prepared.hold(target.origin).await?;
+                replaced.extend(target.has_moments().then_some(target.origin));
+            }
+            _ => {}
+        }
+    }
+    if stepped.len() + usize::from(!replaced.is_empty()) > 1 {
+        used.extend(stepped.into_iter().chain(replaced));
+        return Ok(false);
     }
     if let Some(prepared) = prepared {
         prepared.commit().await?;
         *has_deleted = true;
     }
     // A new generation drops the caches of clients by itself.
-    if left.is_empty() {
-        return Ok(());
-    }
-    let _caches = CacheReset(server);
-    for mut target in left {
-        if target.fits_step(&routed) {
-            match one_step::in_one_step(&routed, target.origin, target.keys == 0).await {
-                Err(error) if error.has_code(&["TOOLARGE"]) && target.may_walk() => {}
-                result => {
-                    result?;
-                    *has_deleted |= target.keys > 0;
-                    continue;
-                }
-            }
+    let is_replaced = methods.iter().all(|it| matches!(it, Method::Replace));
+    let _caches = (!is_replaced).then(|| CacheReset(server));
+    // The holds of the empty namespaces end in this loop. That is safe, because the one with keys is still held.
+    let mut walks = Vec::new();
+    for (target, method) in targets.into_iter().zip(methods) {
+        match method {
+            Method::Step(step) if stepped.contains(&target.origin) => match step.run().await {
+                Ok(()) => *has_deleted = true,
+                Err(error) if target.walks_after(&error) => walks.push(target),
+                Err(error) => return Err(error),
+            },
+            Method::Walk => walks.push(target),
+            _ => {}
         }
-        let Target { walk, counts, .. } = &mut target;
-        walk.partitions.retain(|it| counts.as_ref().is_none_or(|counts| counts.contains_key(it)));
-        delete(server, walk, has_deleted).await?;
     }
-    Ok(())
+    for Target { mut walk, counts, .. } in walks {
+        walk.partitions.retain(|it| counts.as_ref().is_none_or(|counts| counts.contains_key(it)));
+        delete(server, &walk, has_deleted).await?;
+    }
+    Ok(true)
+}
+
+/// The way in which a target is emptied.
+enum Method<'a> {
+    Replace,
+    Step(Box<one_step::Step<'a>>),
+    Walk,
+}
+
+impl<'a> Method<'a> {
+    /// The method for a target that gets no new generation.
+    async fn of(target: &Target, routed: &'a moim_router::Connection) -> Result<Self, Reply> {
+        let listed = if target.fits_step(routed) {
+            one_step::Step::list(routed, target.origin).await
+        } else {
+            Err(one_step::too_large(routed, target.walk.template.namespace))
+        };
+        match listed {
+            Err(error) if target.walks_after(&error) => Ok(Self::Walk),
+            listed => listed.map(|step| Self::Step(Box::new(step))),
+        }
+    }
+}
+
+/// Prepares new generations for the large targets if it can, and for the used ones if they are several.
+async fn prepare<'a>(
+    server: &'a RedisServer,
+    targets: &[Target],
+    used: &BTreeSet<NamespaceId>,
+) -> Result<Option<Prepared<'a>>, Reply> {
+    let is_needed = |it: &&Target| used.len() > 1 && used.contains(&it.origin);
+    let is_replaced =
+        |it: &&Target| is_needed(it) || is_worth_replacing(server, it.origin, it.keys, 0);
+    let origins: Vec<_> = targets.iter().filter(is_replaced).map(|it| it.origin).collect();
+    if origins.is_empty() {
+        return Ok(None);
+    }
+    match Prepared::new(server, Replace::Flush(origins)).await {
+        Err(error) if used.len() > 1 && error.has_code(&["UNAVAILABLE"]) => Err(error),
+        Err(_) if used.len() > 1 => {
+            let name =
+                |it: &Target| failure::namespace_name(it.walk.template.namespace, &server.node);
+            let names: Vec<_> = targets.iter().filter(is_needed).map(name).collect();
+            Err(Reply::error(format!(
+                "ERR FLUSHALL cannot empty the databases '{}' at once, because one of them is consistent, or a ring change, a \
+                 restore, a change of settings or too many other flushes are running; nothing was changed. Send FLUSHDB to each",
+                names.join("', '")
+            )))
+        }
+        prepared => Ok(prepared.ok()),
+    }
 }
 
 /// Counts the keys of these namespaces on all nodes. A cluster client sends a flush to each node that it knows, and it may not know all.
-async fn targets(connection: &Connection, origins: &[NamespaceId]) -> Result<Vec<Target>, Reply> {
+async fn targets(
+    connection: &Connection,
+    origins: &BTreeSet<NamespaceId>,
+) -> Result<Vec<Target>, Reply> {
     let server = &connection.server;
     let walk = Walk::everywhere(&server.router, connection.routing.request(b"", Action::Get))?;
     let (origins, ids): (Vec<_>, Vec<_>) = server.node.namespaces(|all| {

@@ -6,7 +6,7 @@
 //! A flush can do without one failed server, if that server cannot serve the old keys alone. The others then drop the old keys before the
 //! reply, so the failed server finds no quorum in them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -89,6 +89,7 @@ pub(super) struct Prepared<'a> {
     purpose: Replace,
     /// The nodes of the failed server for which a flush does not wait.
     failed: Vec<NodeId>,
+    holds: BTreeMap<NamespaceId, Moment>,
     may_have_committed: bool,
 }
 
@@ -109,8 +110,8 @@ impl<'a> Prepared<'a> {
     /// Fails if this node already knows an obstacle.
     pub(super) fn checked(server: &'a RedisServer, purpose: Replace) -> Result<Self, Reply> {
         let token = server.router.draw();
-        let mut this =
-            Self { server, token, purpose, failed: Vec::new(), may_have_committed: false };
+        let (failed, holds) = Default::default();
+        let mut this = Self { server, token, purpose, failed, holds, may_have_committed: false };
         this.check(&this.change(ReplacementStage::Prepare(0)))?;
         this.failed = this.behind(0);
         this.check_failed()?;
@@ -145,7 +146,14 @@ impl<'a> Prepared<'a> {
 
     /// Exchanges the generations. Only after a `TIMEOUT` is the result unknown.
     pub(super) async fn commit(mut self) -> Result<(), Reply> {
-        let holds = self.hold().await?;
+        let origins = match &self.purpose {
+            Replace::Flush(origins) => &origins[..],
+            Replace::Swap(origins) => origins,
+        };
+        // The fixed order prevents a deadlock.
+        for origin in origins.iter().copied().collect::<BTreeSet<_>>() {
+            self.hold(origin).await?;
+        }
         let change = self.change(ReplacementStage::Commit(self.now_ms() + COMMITTED_MS));
         self.check(&change)?;
         self.may_have_committed = true;
@@ -158,10 +166,10 @@ impl<'a> Prepared<'a> {
             ));
         }
         let behind = self.await_members(self.patience()).await;
-        for hold in &holds {
+        for hold in self.holds.values() {
             hold.finish_switch(matches!(self.purpose, Replace::Swap(_))).await;
         }
-        drop(holds);
+        self.holds.clear();
         if behind.is_empty() || self.exclude_failed_server().await {
             return Ok(());
         }
@@ -174,35 +182,25 @@ impl<'a> Prepared<'a> {
 
     /// A server that has switched holds the clients of the namespaces until all have. So no client sees the old keys after another
     /// has seen the new ones.
-    async fn hold(&self) -> Result<Vec<Moment>, Reply> {
-        let origins = match &self.purpose {
-            Replace::Flush(origins) => &origins[..],
-            Replace::Swap(origins) => origins,
+    pub(super) async fn hold(&mut self, origin: NamespaceId) -> Result<(), Reply> {
+        let current = self.server.node.namespaces(|all| all.by_origin(origin).map(Namespace::id));
+        let Some(namespace) = current.filter(|_| !self.holds.contains_key(&origin)) else {
+            return Ok(());
         };
-        let mut holds = Vec::new();
-        // The fixed order prevents a deadlock.
-        for &origin in origins.iter().collect::<BTreeSet<_>>() {
-            let Some(namespace) =
-                self.server.node.namespaces(|all| all.by_origin(origin).map(Namespace::id))
-            else {
-                continue;
-            };
-            let template = Request {
-                namespace,
-                key: Bytes::new(),
-                action: Action::Get,
-                r: None,
-                w: None,
-                timeout_ms: None,
-            };
-            if let Some(mut moment) =
-                Moment::begin(&Walk::everywhere(&self.server.router, template)?, b"").await?
-            {
-                moment.prepare_switch().await?;
-                holds.push(moment);
-            }
+        let template = Request {
+            namespace,
+            key: Bytes::new(),
+            action: Action::Get,
+            r: None,
+            w: None,
+            timeout_ms: None,
+        };
+        let walk = Walk::everywhere(&self.server.router, template)?;
+        if let Some(mut moment) = Moment::begin(&walk, b"").await? {
+            moment.prepare_switch().await?;
+            self.holds.insert(origin, moment);
         }
-        Ok(holds)
+        Ok(())
     }
 
     /// Drops the flushed generations early. Returns whether at most one server has missed that, and can reach no quorum in them.

@@ -49,11 +49,6 @@ pub(crate) async fn add_reply(
     answers: &mut Answers,
 ) -> Result<(), Reply> {
     let (_, command) = table::find(question.borrow())?;
-    if command.name == "flushall" {
-        // The flush follows the script's step, because this run may not be the last.
-        answers.replies.push((question, EncodedReply::of(&Reply::OK, Protocol::Resp3)));
-        return Ok(());
-    }
     if !is_answerable(command) || !command.takes(question.borrow().len()) {
         return Err(Reply::error(not_in_step(command)));
     }

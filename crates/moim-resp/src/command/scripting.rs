@@ -59,7 +59,6 @@ fn call_from_script(keys: &mut Keys, arguments: Arguments<'_>, read_only: bool) 
     }
     match moim_commands::table::find(arguments) {
         Some(command) => command.call(keys, arguments),
-        None if command.name == "flushall" => keys.flush_all(arguments),
         None if command.name == "select" => keys.select(arguments),
         None if matches!(command.name, "object|idletime" | "object|freq") => {
             object::usage_in_script(keys, arguments)

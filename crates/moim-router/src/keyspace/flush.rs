@@ -1,40 +1,60 @@
 //! Empties a namespace in one step, so that a failure leaves all its keys or none.
 
-use moim_commands::{KeyQuery, OwnedArguments, Reply, SMALL_KEYS_MAX};
+use moim_commands::{OwnedArguments, Reply, SMALL_KEYS_MAX};
 use moim_core::NamespaceId;
 use moim_protocol::Request;
 use moim_protocol::api::Action;
 use moim_protocol::namespace::Namespace;
 
-use super::Walk;
+use super::lister::Lister;
 use crate::program::limit_of;
 use crate::{Connection, LocalFuture, Plan, failure};
 
-/// Deletes all keys of the namespace with this origin. If it `seems_empty`, a listing first checks that without a hold.
-pub fn in_one_step(
-    connection: &Connection,
-    origin: NamespaceId,
-    seems_empty: bool,
-) -> LocalFuture<'_, Result<(), Reply>> {
-    Box::pin(async move {
-        let namespace = connection.generation_of(origin);
-        let template = Request { namespace, ..connection.request(b"", Action::Get) };
-        if seems_empty {
-            let walk = Walk::everywhere(&connection.router, template.clone())?;
-            let listed = walk.without_unused_groups();
-            if listed.list_at_one_moment(connection, KeyQuery::FLUSH, usize::MAX).await?.is_empty()
-            {
-                return Ok(());
-            }
-        }
-        let plan = Plan::command(connection, &template, OwnedArguments::of(&[b"flushdb"]));
-        // The flush makes room in a full namespace.
-        let reply = plan.ignoring_limit().run(connection).await;
-        if reply.has_code(&["TOOLARGE"]) || limit_of(&reply).is_some() {
-            return Err(too_large(connection, namespace));
-        }
-        if reply.is_error() { Err(reply) } else { Ok(()) }
-    })
+/// The step that empties one namespace. Its stages are separate, so that `FLUSHALL` can hold all namespaces before it writes.
+/// The hold ends when the step is dropped.
+pub struct Step<'a> {
+    connection: &'a Connection,
+    namespace: NamespaceId,
+    plan: Plan,
+    lister: Lister,
+}
+
+impl<'a> Step<'a> {
+    /// Lists the keys of the namespace with this origin, while its clients go on.
+    pub fn list(
+        connection: &'a Connection,
+        origin: NamespaceId,
+    ) -> LocalFuture<'a, Result<Self, Reply>> {
+        Box::pin(async move {
+            let namespace = connection.generation_of(origin);
+            let template = Request { namespace, ..connection.request(b"", Action::Get) };
+            let plan = Plan::command(connection, &template, OwnedArguments::of(&[b"flushdb"]));
+            // The flush makes room in a full namespace.
+            let (mut plan, mut lister) = (plan.ignoring_limit(), Lister::default());
+            let listed = plan.list_flushed(connection, &mut lister).await;
+            listed.map_err(|error| explained(error, connection, namespace))?;
+            Ok(Self { connection, namespace, plan, lister })
+        })
+    }
+
+    /// Holds the namespace, and returns whether it has keys. Returns `None` if its generation was replaced after the listing.
+    pub fn hold(&mut self) -> LocalFuture<'_, Result<Option<bool>, Reply>> {
+        Box::pin(self.plan.hold_flushed(self.connection, &mut self.lister))
+    }
+
+    /// Deletes the keys.
+    pub fn run(self) -> LocalFuture<'a, Result<(), Reply>> {
+        Box::pin(async move {
+            let Self { connection, namespace, plan, lister } = self;
+            let reply = plan.run_held(connection, lister).await;
+            if reply.is_error() { Err(explained(reply, connection, namespace)) } else { Ok(()) }
+        })
+    }
+}
+
+fn explained(error: Reply, connection: &Connection, namespace: NamespaceId) -> Reply {
+    let is_too_large = error.has_code(&["TOOLARGE"]) || limit_of(&error).is_some();
+    if is_too_large { too_large(connection, namespace) } else { error }
 }
 
 /// The most keys that one step can delete.

@@ -15,6 +15,9 @@ use super::moment::Moment;
 /// The most bytes of the keys that are listed for one program.
 pub(crate) const LISTED_BYTES_MAX: usize = 24 << 20;
 
+/// Up to this many keys, a program gets their listing instead of their count. It can then leave out those that have just expired.
+const LISTED_COUNT_MAX: u64 = 256;
+
 #[derive(Default)]
 pub(crate) struct Lister {
     /// It is `None` before the first listing, and in a namespace without moments.
@@ -49,7 +52,13 @@ impl Lister {
             Need::Scan { query, cursor, count } => {
                 supply_scan(walk, query, (cursor, count), listings).await?;
             }
-            _ => listings.count = Some(walk.clone().size().await?),
+            _ => match walk.clone().size().await? {
+                ..=LISTED_COUNT_MAX if self.moment.is_some() => {
+                    let keys = walk.list(&KeyQuery::ALL, bytes_left(listings)).await?;
+                    listings.patterns.push((KeyQuery::ALL, keys.into()));
+                }
+                count => listings.count = Some(count),
+            },
         }
         Ok(())
     }
@@ -103,7 +112,7 @@ impl Lister {
             listings.patterns.iter_mut().map(|it| (&it.0, &mut it.1)).chain(scans).collect();
         let mut lists: Vec<_> =
             all.iter().map(|(query, keys)| ((*query).clone(), keys.to_vec())).collect();
-        moment.keep(&mut lists, will_write).await?;
+        listings.deadlines = moment.keep(&mut lists, will_write).await?;
         if moment.walk().template.namespace != current() {
             // The program asks for its listings again, which begins another moment.
             self.moment = None;

@@ -162,7 +162,7 @@ impl Walk {
             let examined = page.keys.len() + page.omitted;
             let mut keys = sieve.pick(page.keys).await;
             if query.only.is_some() {
-                keys = self.existing(keys, query.only).await?;
+                keys = self.existing(keys, query.only).await?.into_iter().map(|it| it.0).collect();
             }
             skipped += examined - keys.len();
             missing = missing.saturating_sub(keys.len());
@@ -330,7 +330,7 @@ fn scan_page(cursor: u64, mut options: ScanOptions, walk: Walk) -> Route {
             None => {}
             Some(None) => keys.clear(),
             Some(Some(only)) => match walk.existing(keys, Some(only)).await {
-                Ok(picked) => keys = picked,
+                Ok(picked) => keys = picked.into_iter().map(|it| it.0).collect(),
                 Err(error) => return error,
             },
         }
@@ -382,8 +382,13 @@ fn scan_options(call: &Call<'_>) -> Result<ScanOptions, Reply> {
 }
 
 impl Walk {
-    /// Reads these keys, and returns those that exist with this type, or with any. The reads are silent, so they pass a hold.
-    async fn existing(&self, keys: Vec<Bytes>, only: Option<KeyType>) -> Result<Vec<Bytes>, Reply> {
+    /// Reads these keys, and returns those that exist with this type, or with any. Each comes with its deadline, or 0.
+    /// The reads are silent, so they pass a hold.
+    async fn existing(
+        &self,
+        keys: Vec<Bytes>,
+        only: Option<KeyType>,
+    ) -> Result<Vec<(Bytes, u64)>, Reply> {
         let peek =
             |key: &Bytes| Request { key: key.clone(), action: Action::Peek, ..self.template };
         let (reads, mut keys) = (keys.iter().map(peek).collect(), keys.into_iter());
@@ -392,7 +397,8 @@ impl Walk {
             Outcome::Found(found) => {
                 let is_wanted =
                     found.key_type().is_some_and(|it| only.is_none_or(|only| only == it));
-                picked.extend(keys.next().filter(|_| is_wanted));
+                let expires_ms = found.versions.first().map_or(0, |it| it.expires_ms);
+                picked.extend(keys.next().filter(|_| is_wanted).map(|key| (key, expires_ms)));
                 Ok(())
             }
             Outcome::Failed(failure) => {

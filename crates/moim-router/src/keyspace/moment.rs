@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use moim_commands::{KeyQuery, Reply};
+use moim_commands::{Deadlines, KeyQuery, Reply};
 use moim_core::quorum::Level;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::Action;
@@ -45,6 +45,9 @@ const RESERVED_TIMEOUTS: u32 = 4;
 /// A held write gets at most this many timeouts beyond its default, because the other clients wait as long if its node fails.
 const WRITE_TIMEOUTS_MAX: u32 = 2;
 
+/// A program learns the deadlines of the listed keys that expire within this many timeouts. Its step begins sooner.
+const EXPIRY_TIMEOUTS: u32 = 2;
+
 /// The reply to a command that has run while some server no longer held its other clients.
 pub(crate) const HOLD_LAPSED: &str = "TIMEOUT a server paused or restarted while this command held the other clients of its \
     database; read its keys before you retry";
@@ -62,6 +65,10 @@ pub struct Moment {
     /// The changed keys that have not been read again.
     changed: BTreeSet<Bytes>,
     is_holding: bool,
+    /// A hold reads the keys that expire within this many milliseconds.
+    ahead_ms: u32,
+    /// The keys with an expiry that the hold has read, each with its deadline.
+    deadlines: BTreeMap<Bytes, u64>,
 }
 
 struct Asker {
@@ -133,7 +140,8 @@ impl Moment {
                 asker.tell_all(&asker.reserved_ms.get().map_or(Step::Keep, Step::Reserve));
             }
         }));
-        let mut this = Self { asker, members, changed: BTreeSet::new(), is_holding: false };
+        let (changed, deadlines) = Default::default();
+        let mut this = Self { asker, members, changed, is_holding: false, ahead_ms: 0, deadlines };
         let step = Step::Begin(walk.template.namespace, Bytes::copy_from_slice(prefix));
         this.ask(&|_| step.clone()).await?;
         Ok(Some(this))
@@ -153,12 +161,24 @@ impl Moment {
     }
 
     /// Like [`Self::settle`], but the listings stay exact until the release. `will_write` keeps other moments out.
-    pub(super) async fn keep(&mut self, lists: &mut Lists, will_write: bool) -> Result<(), Reply> {
+    /// No hold stops an expiry, so this returns the deadlines of the keys that expire soon.
+    pub(super) async fn keep(
+        &mut self,
+        lists: &mut Lists,
+        will_write: bool,
+    ) -> Result<Deadlines, Reply> {
         self.catch_up(lists).await?;
-        if !self.walk().node().keeps(Safeguard::HeldListings) {
-            return Ok(());
+        let node = self.walk().node().clone();
+        // A flush deletes an expired key like any other.
+        if lists.iter().any(|it| it.0 != KeyQuery::FLUSH) && node.keeps(Safeguard::ListedDeadlines)
+        {
+            self.ahead_ms =
+                node.borrow_node().options().request_timeout_ms.saturating_mul(EXPIRY_TIMEOUTS);
         }
-        self.hold_settled(lists, will_write).await
+        if node.keeps(Safeguard::HeldListings) {
+            self.hold_settled(lists, will_write).await?;
+        }
+        Ok(std::mem::take(&mut self.deadlines).into_iter().collect())
     }
 
     /// Makes the hold outlast a write even if this node falls silent. The caller must then submit the write at once.
@@ -210,6 +230,7 @@ impl Moment {
             let (step, members) =
                 (Step::Hold { is_exclusive, absent: absent.collect() }, self.members.len());
             self.hold(step, is_exclusive).await?;
+            self.deadlines.clear();
             let patience = node.deadline(PATIENCE_MS);
             // A member that has become absent meanwhile must be named in a new hold.
             while Some(node.uptime()) < patience && self.members.len() == members {
@@ -279,7 +300,9 @@ impl Moment {
     async fn apply_changes(&mut self, lists: &mut Lists) -> Result<bool, Reply> {
         let (asker, members) = (Rc::clone(&self.asker), self.members.clone());
         let is_held = self.is_holding;
-        let answers = self.ask(&|it| Step::Changes { since: members[&it], is_held }).await?;
+        let ahead_ms = if is_held { self.ahead_ms } else { 0 };
+        let answers =
+            self.ask(&|it| Step::Changes { since: members[&it], is_held, ahead_ms }).await?;
         let changes = answers.iter().filter_map(|(member, answer)| match answer {
             Answer::Changes { keys, is_settled, .. } => Some((*member, keys, *is_settled)),
             _ => None,
@@ -307,7 +330,14 @@ impl Moment {
         for ((query, listed), changed) in lists.iter_mut().zip(matches) {
             if !changed.is_empty() {
                 listed.retain(|key| changed.binary_search(key).is_err());
-                listed.extend(asker.walk.existing(changed, query.only).await?);
+                for (key, expires_ms) in asker.walk.existing(changed, query.only).await? {
+                    if expires_ms > 0 && ahead_ms > 0 {
+                        self.deadlines.insert(key.clone(), expires_ms);
+                    } else {
+                        self.deadlines.remove(&key);
+                    }
+                    listed.push(key);
+                }
             }
         }
         Ok(is_exact)

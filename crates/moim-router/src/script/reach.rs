@@ -32,10 +32,7 @@ pub(crate) enum Reach {
 
 impl Reach {
     pub(super) fn of(text: &[u8]) -> Self {
-        let is_listing = |name: &[u8]| {
-            name.eq_ignore_ascii_case(b"flushall")
-                || table::named(name, None).is_some_and(lists_keys)
-        };
+        let is_listing = |name: &[u8]| table::named(name, None).is_some_and(lists_keys);
         let all: Vec<_> = tokens(text).take(TOKENS_MAX).collect();
         if all.len() < TOKENS_MAX && uses_only_named_keys(&all) {
             Self::Named

@@ -300,6 +300,12 @@ impl NodeState {
 
     /// Replaces the budget of an outgoing write by its deadline on the receiver's clock, if that clock is known.
     pub(super) fn date_deadline(&self, to: NodeId, message: &mut Message) {
+        // Below level 7, the receiver of a submission expects a budget.
+        if matches!(message, Message::Consensus(_))
+            && (self.feature_level() < FeatureLevel::SEVEN || !self.keeps(Safeguard::HeldDeadlines))
+        {
+            return;
+        }
         if let Some(budget_ms) = message.write_budget_ms_mut()
             && let Some(known) = self.clock_reports.peers.get(&to)
             && self.keeps(FenceRule::Deadline)

@@ -128,6 +128,12 @@ impl ChangeLog {
         }
     }
 
+    /// The keys with a prefix that may expire by this time.
+    pub fn expiring(&self, wall_ms: u64, prefix: &[u8]) -> impl Iterator<Item = Bytes> {
+        let soon = self.deadlines.iter().take_while(move |it| it.0 <= wall_ms);
+        soon.filter(move |it| it.1.starts_with(prefix)).map(|it| it.1.clone())
+    }
+
     /// The keys with a prefix that have changed at this position or later. Returns `None` if some are forgotten.
     pub fn since(&self, position: u64, prefix: &Bytes) -> Option<Vec<Bytes>> {
         let keys = self.keys.range(prefix.clone()..).take_while(|it| it.0.starts_with(prefix));

@@ -18,6 +18,7 @@ use moim_protocol::api::ReplicaError;
 use moim_protocol::message::OpId;
 use moim_protocol::message::wide::WideMessage;
 use moim_protocol::route::Voting;
+use moim_protocol::rule::Safeguard;
 use moim_replication::quorums::{Quorums, Referral, WideEvent};
 use moim_state::node_state::NodeState;
 
@@ -88,8 +89,10 @@ impl Coordinator {
     }
 
     /// Whether a hold of such a namespace must wait for an update that has begun.
-    pub fn delays_hold_of(&self, is_such: impl Fn(NamespaceId) -> bool) -> bool {
-        self.has_updates_in(|it, _| is_such(it)) || self.delivery.has_remote_reads_in(&is_such)
+    pub fn delays_hold_of(&self, is_such: impl Fn(NamespaceId) -> bool, state: &NodeState) -> bool {
+        self.has_updates_in(|it, _| is_such(it))
+            || (state.keeps(Safeguard::HeldRemoteReads)
+                && self.delivery.has_remote_reads_in(&is_such))
     }
 
     /// Called when a turn begins.

@@ -105,7 +105,6 @@ mod tests {
                 published: messages(),
                 ticket: Some(Box::new(ticket(number))),
                 report: None,
-                flushes_all: false,
             });
             let id = RequestKey { origin: (NodeId(2), 1), number };
             let begun = Hlc::from_millis(state.now.wall_ms - age_ms);

@@ -170,7 +170,7 @@ impl Node {
         &self,
         is_such: impl Fn(NamespaceId) -> bool,
     ) -> bool {
-        self.coordinator.delays_hold_of(&is_such)
+        self.coordinator.delays_hold_of(&is_such, &self.state)
             || self.coordinator.delivery().has_submitted_write(&is_such)
     }
 

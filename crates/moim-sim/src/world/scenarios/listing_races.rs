@@ -4,8 +4,9 @@ use moim_commands::Reply;
 use moim_core::NamespaceId;
 use moim_protocol::cut::CutMessage;
 use moim_protocol::message::Message;
-use moim_protocol::moment::Answer;
+use moim_protocol::moment::{Answer, Step};
 use moim_protocol::mutations::Mutation;
+use moim_protocol::namespace::{Mode, Namespace, Namespaces};
 use moim_protocol::rule::Safeguard;
 
 use super::{SECOND_US, plan_in_shards, poll, wait};
@@ -106,6 +107,105 @@ fn a_server_that_has_missed_a_hold_cannot_write_during_it() {
     };
     assert_eq!(double_wins(None), 0);
     assert!(double_wins(Some(Safeguard::AbsentMembersWait)) > 0);
+}
+
+/// Whether a message carries a program with its listings.
+fn is_held_step(message: &Message) -> bool {
+    format!("{message:?}").contains("patterns: [(KeyQuery")
+}
+
+/// The scripts of a writer and of a reader that must not both win.
+fn rivals(round: usize) -> [String; 2] {
+    let (lock, reader) = (format!("writer{round}"), format!("reader{round}"));
+    [
+        format!("eval 'keys {reader};stop 1;set {lock} 1' 1 {lock}"),
+        format!("eval 'exists {lock};stop 1;set {reader} 1' 2 {lock} {reader}"),
+    ]
+}
+
+/// Sends the writer's script through one node, and runs `fault`. Then sends the reader's script through another node until it has
+/// a result. Returns whether the reader has won although the writer's lock is set in the end.
+fn have_both_won(
+    world: &mut World,
+    round: usize,
+    [first, second]: [usize; 2],
+    fault: fn(&mut World, usize),
+) -> bool {
+    let [writing, reading] = rivals(round);
+    let writer = world.connect(first, NamespaceId(0)).unwrap();
+    world.send_commands(&writer, &[writing]);
+    fault(world, second);
+    let reader = world.connect(second, NamespaceId(0)).unwrap();
+    let read = |_| {
+        wait(world, 20_000);
+        world.send_commands(&reader, &[&reading]);
+        world.await_success(&reader).unwrap()
+    };
+    let has_reader_won = has_won((0..1_000).find_map(read).expect("the reader gets a result"));
+    wait(world, 8 * SECOND_US);
+    has_reader_won && world.call(&reader, &[format!("exists writer{round}")]) == [Reply::Integer(1)]
+}
+
+#[test]
+fn a_server_that_restarts_during_a_hold_cannot_write_during_it() {
+    let double_wins = |without| {
+        let mut world = founded(3, without);
+        world.network.delay_by(|it| if is_held_step(it) { 800_000 } else { 0 });
+        let restart = |world: &mut World, node| {
+            wait(world, 100_000);
+            world.crash_now(node, false);
+            world.start(node);
+        };
+        let nodes = |round| [round % 3, (round + 1 + round / 3 % 2) % 3];
+        (0..12).filter(|&round| have_both_won(&mut world, round, nodes(round), restart)).count()
+    };
+    assert_eq!(double_wins(None), 0);
+    assert!(double_wins(Some(Safeguard::ReturningMembersWait)) > 0);
+}
+
+#[test]
+fn a_consistent_group_does_not_run_a_script_that_arrives_after_its_hold() {
+    let double_wins = |without: Option<Safeguard>| {
+        let (mut settings, plan) = plan_in_shards(1, 5, 1);
+        settings.mutation = without.map(Mutation::Unguarded);
+        let mut world = World::with_plan(&settings, plan);
+        let policy = world.common.namespaces.get(NamespaceId(0)).unwrap().clone();
+        let policy = Namespace { mode: Mode::Consistent, sloppy: false, ..policy };
+        world.common.namespaces = Namespaces::new(&policy, Vec::new()).unwrap();
+        // A group rejects a request that is older than its log.
+        world.common.options.log_bytes_max = Some(1 << 20);
+        assert!(poll(&mut world, 60, World::is_ready), "{}", world.unready());
+        world.network.delay_by(|it| if is_held_step(it) { 6 * SECOND_US } else { 0 });
+        let begin = |world: &mut World, _| wait(world, SECOND_US / 2);
+        (0..5).filter(|&round| have_both_won(&mut world, round, [round; 2], begin)).count()
+    };
+    assert_eq!(double_wins(None), 0);
+    assert!(double_wins(Some(Safeguard::HeldDeadlines)) > 0);
+}
+
+#[test]
+fn a_script_lists_and_counts_no_key_that_has_expired_before_its_step() {
+    let reply = |without, listing: &str| {
+        let mut world = founded(3, without);
+        // The reservation is the last round trip before the step.
+        world.network.delay_by(|message| match message {
+            Message::Cut(_, it) if matches!(&**it, CutMessage::Moment(_, it) if matches!(it.step, Step::Reserve(_))) => 400_000,
+            _ => 0,
+        });
+        let client = world.connect(0, NamespaceId(0)).unwrap();
+        let deadline_ms = world.wall_ms(0) + 300;
+        world.call(
+            &client,
+            &["read", "unread"].map(|key| format!("set {key} 1 pxat {deadline_ms}")),
+        );
+        world.call(&client, &[format!("eval '{listing};exists read' 1 read")])
+    };
+    for (listing, nothing) in [("keys *", Reply::Array(Vec::new())), ("dbsize", Reply::Integer(0))]
+    {
+        let expected = [Reply::Array(vec![nothing, Reply::Integer(0)])];
+        assert_eq!(reply(None, listing), expected);
+        assert_ne!(reply(Some(Safeguard::ListedDeadlines), listing), expected);
+    }
 }
 
 /// Counts the updates of one client in three seconds, while other clients list a namespace twenty times a second.

@@ -16,7 +16,7 @@ use moim_protocol::message::fence::{FenceMessage, GroupMessage, Recollection};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::{Namespace, Namespaces};
 use moim_protocol::pubsub::{ChannelEvent, SubscriberId};
-use moim_protocol::rule::{RegionRule, WideRule};
+use moim_protocol::rule::{RegionRule, Safeguard, WideRule};
 use moim_protocol::{Input, keyspace};
 use moim_storage::Family;
 
@@ -636,4 +636,34 @@ fn two_recoveries_in_one_step_keep_the_keys_of_a_part() {
     let cluster = Cluster { trip_us: NEAR.trip_us, ..LARGE };
     assert_eq!(play(cluster, scenario, None), Ok(()));
     assert!(play(cluster, scenario, Some(Mutation::Unlocked(WideRule::KeysRead))).is_err());
+}
+
+/// A writer takes a lock if it lists no reader, and a reader if the lock is missing. Both work at `QUORUM`.
+#[test]
+fn a_hold_waits_for_an_update_that_reads_in_the_other_region() {
+    let scenario: Scenario = |scene, [a, b, ..]| {
+        scene
+            .world
+            .network
+            .delay_by(|it| if matches!(it, Message::Read { .. }) { 100 * MS } else { 0 });
+        (0..20).try_for_each(|round| {
+            let (lock, reader) = (format!("{{k}}writer{round}"), format!("{{k}}reader{round}"));
+            let scripts = [
+                (a, format!("eval 'keys {reader};stop 1;set {lock} 1' 1 {lock}")),
+                (b, format!("eval 'exists {lock};stop 1;set {reader} 1' 2 {lock} {reader}")),
+            ];
+            let pending = scripts.map(|(node, script)| {
+                let client = scene.world.connect(node, NAMESPACE).unwrap();
+                client.set_level(Level::Quorum);
+                scene.world.send_commands(&client, &[script]);
+                scene.wait(round * 20 * MS);
+                Pending(client, 1)
+            });
+            let replies = pending.map(|it| scene.end(&it));
+            ensure(replies.iter().filter(|it| it.ends_with("OK")).count() == 1, replies)
+        })
+    };
+    assert_eq!(play(NEAR, scenario, None), Ok(()));
+    let unguarded = Mutation::Unguarded(Safeguard::HeldRemoteReads);
+    assert!(play(NEAR, scenario, Some(unguarded)).is_err());
 }
