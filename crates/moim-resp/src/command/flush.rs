@@ -65,20 +65,13 @@ fn route(call: &Call<'_>, only: Option<NamespaceId>) -> Decided {
     })))
 }
 
-/// A `SWAPDB` of namespaces without moments may move keys to one that is emptied already. The flush then starts again.
 async fn flush(connection: &Rc<Connection>, origins: &BTreeSet<NamespaceId>) -> Result<(), Reply> {
-    let node = &connection.server.node;
-    let swaps = || {
-        let swap = |&origin| node.record(|it| Some(it?.replacements.current.of(origin).swap));
-        origins.iter().map(swap).collect::<Vec<_>>()
-    };
     let (mut used, mut has_deleted) = (BTreeSet::new(), false);
     let mut error = Reply::error("TRYAGAIN other clients keep swapping or flushing databases");
     for _ in 0..REPLACEMENTS_MAX {
-        let before = swaps();
         match attempt(connection, origins, &mut used, &mut has_deleted).await {
-            Ok(true) if origins.len() == 1 || swaps() == before => return Ok(()),
-            Ok(_) => {}
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
             Err(failed) => {
                 error = failed;
                 break;
@@ -116,7 +109,7 @@ impl Target {
     }
 }
 
-/// Returns false if it has changed nothing, and must be repeated. `used` collects the namespaces with moments that have keys.
+/// Returns false if the flush must start again. `used` collects the namespaces with moments that have keys.
 async fn attempt(
     connection: &Rc<Connection>,
     origins: &BTreeSet<NamespaceId>,
@@ -124,6 +117,9 @@ async fn attempt(
     has_deleted: &mut bool,
 ) -> Result<bool, Reply> {
     let (server, routed) = (&*connection.server, connection.routed());
+    let generations =
+        || server.node.record(|it| it.map_or_default(|it| it.replacements.current.clone()));
+    let before = generations();
     let targets = targets(connection, origins).await?;
     // A count can be too high, so it must not cause a refusal.
     let counted = targets.iter().filter(|it| it.keys > 0 && it.has_moments()).map(|it| it.origin);
@@ -178,11 +174,13 @@ async fn attempt(
             _ => {}
         }
     }
-    for Target { mut walk, counts, .. } in walks {
+    for Target { walk, counts, .. } in &mut walks {
         walk.partitions.retain(|it| counts.as_ref().is_none_or(|counts| counts.contains_key(it)));
-        delete(server, &walk, has_deleted).await?;
+        delete(server, walk, has_deleted).await?;
     }
-    Ok(true)
+    // A walk holds nobody, so a `SWAPDB` may have moved keys to a namespace that was emptied already.
+    let is_unswapped = |it: &Target| generations().of(it.origin).swap == before.of(it.origin).swap;
+    Ok(origins.len() == 1 || walks.iter().all(is_unswapped))
 }
 
 /// The way in which a target is emptied.
