@@ -7,6 +7,40 @@ use anyhow::{Result, ensure};
 use moim_e2e::{Cluster, Connection, wait_until};
 
 #[test]
+fn a_client_with_an_outdated_table_gets_an_error_instead_of_a_part_of_the_keys() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    let listings: [&[&str]; 4] = [
+        &["KEYS", "*"],
+        &["DBSIZE"],
+        &["SCAN", "0"],
+        &["EVAL", "return redis.call('KEYS', '*')", "0"],
+    ];
+    let connect = || Connection::open(cluster.addresses(1).cluster);
+    let is_refused = |client: &mut Connection, words: &[&str]| -> Result<bool> {
+        Ok(client.call(words)?.to_string().contains("CLUSTERDOWN a node has returned"))
+    };
+    let has_size = |client: &mut Connection, nodes: u8| -> Result<bool> {
+        let info = client.expect(&["CLUSTER", "INFO"])?.text().unwrap_or_default();
+        Ok(info.contains(&format!("cluster_size:{nodes}")))
+    };
+    let mut clients = listings.iter().map(|_| connect()).collect::<Result<Vec<_>, _>>()?;
+    cluster.kill(&[3])?;
+    wait_until("server 3 has left the table", || has_size(&mut clients[0], 2))?;
+    connect()?.expect(&["CLUSTER", "SLOTS"])?;
+    ensure!(!is_refused(&mut clients[0], listings[0])?);
+    cluster.restart(&[3])?;
+    wait_until("server 3 has returned to the table", || has_size(&mut clients[0], 3))?;
+    ensure!(is_refused(&mut connect()?, listings[0])?);
+    for (client, words) in clients.iter_mut().zip(listings) {
+        client.expect(&["INFO", "keyspace"])?;
+        ensure!(is_refused(client, words)?, "{words:?}");
+        client.expect(words)?;
+    }
+    Ok(())
+}
+
+#[test]
 #[ignore = "long"]
 fn the_slot_tables_agree_while_one_link_is_cut() -> Result<()> {
     let cluster = Cluster::start(3)?;

@@ -59,6 +59,8 @@ pub(crate) struct Connection {
     pub(crate) routing: Routing,
     pub(crate) session: RefCell<Session>,
     pub(crate) redirects: RefCell<Redirects>,
+    /// The newest version of the slot table that it has been told of (`outdated_tables`).
+    pub(crate) told_table: Cell<u64>,
     pub(crate) flow: RefCell<Flow>,
     pub(crate) seen: Seen,
     /// The numbers of its subscriptions to channels, patterns and shard channels.
@@ -127,6 +129,7 @@ impl Connection {
             routing: Routing::new(&server.router),
             session: RefCell::new(session),
             redirects: RefCell::new(Redirects::new(server.table_version())),
+            told_table: Cell::new(server.table_version()),
             flow: RefCell::new(Flow::new(server.throttle.reply_sizes.clone())),
             seen: Seen {
                 active: Cell::new(now),

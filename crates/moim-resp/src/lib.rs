@@ -26,7 +26,7 @@
 //! | `pubsub` | passing messages to subscribers |
 //! | `tracking` | client-side caching |
 //! | `health`, `departure` | the nodes that clients may be sent to; moving clients away before a stop |
-//! | `topology`, `slot_order`, `slot_replies`, `redirect` | the slot table for cluster clients; when they get `-MOVED` |
+//! | `topology`, `slot_order`, `slot_replies`, `redirect`, `outdated_tables` | the slot table for cluster clients; when they get `-MOVED` or must reload it |
 //! | `parse`, `encode` | reading and writing the protocol |
 //! | `command` | the commands about connections, the server and the cluster |
 //! | `memcached` | the Memcached port, which is another syntax on the same connections |
@@ -49,6 +49,7 @@ mod keyspace_lines;
 mod logged_names;
 mod memcached;
 mod node;
+mod outdated_tables;
 mod parse;
 mod peer_calls;
 mod pubsub;

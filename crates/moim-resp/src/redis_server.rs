@@ -27,6 +27,7 @@ use super::encode::Reply;
 use super::keyspace_lines::KeyspaceLines;
 use super::logged_names::Names;
 use super::node::ServerNode;
+use super::outdated_tables::OutdatedTables;
 use super::peer_calls::PeerCalls;
 use super::pubsub::PubSub;
 use super::rate::Rate;
@@ -98,6 +99,7 @@ pub struct RedisServer {
     /// A random number, chosen at startup, that identifies this run in `INFO`.
     pub(crate) run_id: u64,
     pub(crate) topology: Topology,
+    pub(crate) outdated_tables: OutdatedTables,
     /// Whether the cluster port redirects all slots, because this node is about to stop.
     pub(crate) redirects_own_slots: Cell<bool>,
     connections: RefCell<BTreeMap<u64, Rc<Connection>>>,
@@ -147,6 +149,7 @@ impl RedisServer {
             started: Instant::now(),
             run_id: chance,
             topology: Topology::default(),
+            outdated_tables: OutdatedTables::default(),
             redirects_own_slots: Cell::new(false),
             connections: RefCell::default(),
             client_ids: ClientIds::default(),

@@ -130,7 +130,7 @@ impl Client for Connection {
     }
 
     fn led_partitions(&self) -> Result<Vec<Partition>, Reply> {
-        cluster::led_partitions(&self.server)
+        cluster::led_partitions(self)
     }
 
     fn permissions(&self) -> Option<Arc<Permissions>> {

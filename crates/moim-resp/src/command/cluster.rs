@@ -6,9 +6,9 @@ use moim_core::ring::{Partition, SLOTS, Slot};
 use moim_router::failure;
 use moim_router::keyspace::{Walk, keys_of_slot};
 
+use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::node::ServerNode;
-use super::super::redis_server::RedisServer;
 use super::super::slot_replies::node_name;
 use super::super::topology::SlotTable;
 use super::{Call, Decided, Route};
@@ -34,8 +34,9 @@ pub(super) fn check_enabled(call: &Call<'_>) -> Result<(), Reply> {
 }
 
 /// The partitions that a command about all keys covers on this node's cluster port. Fails while
-/// another node's table probably divides them differently.
-pub(crate) fn led_partitions(server: &RedisServer) -> Result<Vec<Partition>, Reply> {
+/// another node's table probably divides them differently, and if the client's table may lack a node.
+pub(crate) fn led_partitions(connection: &Connection) -> Result<Vec<Partition>, Reply> {
+    let server = &connection.server;
     let table = server.slot_table().ok_or_else(|| failure::not_ready(&server.node))?;
     if let Some(peer) = table.omitted.iter().find(|it| server.is_reached_only_by_others(**it)) {
         return Err(Reply::error(format!(
@@ -43,6 +44,13 @@ pub(crate) fn led_partitions(server: &RedisServer) -> Result<Vec<Partition>, Rep
              the command could miss keys. Reload the table and retry in a few seconds, or use the \
              plain port"
         )));
+    }
+    let client = (connection.peer.ip(), &connection.told_table);
+    if server.outdated_tables.must_reload(client, table.version()) {
+        return Err(Reply::error(
+            "CLUSTERDOWN a node has returned since this host got its slot table, so the command could \
+             miss keys. Reload the table and retry, or use the plain port",
+        ));
     }
     Ok(table.own_partitions().collect())
 }
@@ -74,18 +82,26 @@ fn table(call: &Call<'_>) -> Result<Rc<SlotTable>, Reply> {
     call.server().slot_table().ok_or_else(|| loading(&call.server().node))
 }
 
+/// The table for a reply from which the client learns the nodes.
+fn sent_table(call: &Call<'_>) -> Result<Rc<SlotTable>, Reply> {
+    let (table, connection) = (table(call)?, call.connection);
+    let client = (connection.peer.ip(), &connection.told_table);
+    call.server().outdated_tables.note_sent(client, table.version(), table.omitted.is_empty());
+    Ok(table)
+}
+
 pub(super) fn slots(call: &Call<'_>) -> Decided {
-    Ok(Route::Done(Reply::Encoded(table(call)?.replies().slots().clone())))
+    Ok(Route::Done(Reply::Encoded(sent_table(call)?.replies().slots().clone())))
 }
 
 pub(super) fn shards(call: &Call<'_>) -> Decided {
-    let reply = table(call)?.replies().shards(call.connection.protocol()).clone();
+    let reply = sent_table(call)?.replies().shards(call.connection.protocol()).clone();
     Ok(Route::Done(Reply::Encoded(reply)))
 }
 
 pub(super) fn nodes(call: &Call<'_>) -> Decided {
     let wall_ms = call.server().node.now().wall_ms;
-    Ok(Route::Done(Reply::Verbatim(table(call)?.replies().nodes(wall_ms))))
+    Ok(Route::Done(Reply::Verbatim(sent_table(call)?.replies().nodes(wall_ms))))
 }
 
 pub(super) fn info(call: &Call<'_>) -> Decided {

@@ -191,9 +191,10 @@ fn own_info(call: &Call<'_>) -> Decided {
 /// The partitions that `INFO` counts. It keeps counting them while the nodes' slot tables differ.
 fn own_walk(call: &Call<'_>) -> Option<Walk> {
     let connection = call.connection.routed();
-    Walk::new(&connection).ok().or_else(|| {
-        Some(Walk::over(&connection, call.server().slot_table()?.own_partitions().collect()))
-    })
+    if !call.on_cluster_port() {
+        return Walk::new(&connection).ok();
+    }
+    Some(Walk::over(&connection, call.server().slot_table()?.own_partitions().collect()))
 }
 
 /// Removes the databases whose counts need another data centre, and returns their last lines. If
