@@ -107,6 +107,7 @@ impl Node {
         self.state.forget_prefetched();
         if let Some(previous) = &previous {
             self.state.keep_traffic(&previous.replacements.current);
+            self.state.store.young.follow(previous, &record);
         }
         self.state.events_changed(previous.as_ref());
         let has_new_ring = ring_before != Some(record.ring.version());

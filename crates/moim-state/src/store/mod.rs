@@ -24,6 +24,7 @@ mod shared_cache;
 mod sizes;
 mod votes;
 mod writes;
+mod young;
 
 #[cfg(test)]
 mod cost;
@@ -156,6 +157,7 @@ pub struct Store {
     borrowers: Vec<votes::Borrower>,
     pub observed: Observed,
     pub key_changes: key_changes::KeyChanges,
+    pub young: young::YoungGenerations,
     pub locks: crate::locks::LockIndex,
     pub leased: leased::Leased,
     /// Increases whenever keys may stop being held although their copies stay the same: a lock table or a part changes, or a
@@ -216,6 +218,7 @@ impl Store {
             borrowers: Vec::new(),
             observed: Observed::default(),
             key_changes: key_changes::KeyChanges::default(),
+            young: young::YoungGenerations::default(),
             locks: crate::locks::LockIndex::default(),
             leased: leased::Leased::default(),
             ended_holds: 0,
@@ -242,7 +245,9 @@ impl Store {
         self.logged.drop_rows(is_dropped_row);
         self.write_pages(|pages, writes| pages.forget(is_dropped_row, writes));
         self.write_rows(|rows, writes| rows.discard(|key, _| is_dropped(key), writes));
-        for (from, to) in keyspace::data_ranges(places.iter().copied()) {
+        self.young.note(&self.batch);
+        let written = places.iter().copied().filter(|&it| self.young.may_have_data(it));
+        for (from, to) in keyspace::data_ranges(written) {
             let (family, rows) = (Family::Data, keyspace::rows_of_trees(&from, &to));
             self.write(Write::DeleteRange { family, from, to });
             self.batch.push(Write::DeleteRange { family, from: rows.0, to: rows.1 });

@@ -209,6 +209,7 @@ impl Store {
         let (key, number) = (Bytes::from_static(META_BATCH), self.next_batch.0.to_be_bytes());
         let value = Bytes::copy_from_slice(&number);
         self.batch.push(Write::Put { family: Family::Meta, key, value });
+        self.young.note(&self.batch);
         // The next batch is likely to be about as long.
         let next = Batch::with_capacity(self.batch.len());
         let batch = std::mem::replace(&mut self.batch, next);
