@@ -46,7 +46,9 @@ pub enum Step {
     },
     /// Like an exclusive hold, but it begins only when the namespace has another generation. The requests for the former one must not
     /// wait, because they would then run after the switch. A later [`Self::Hold`] waits for their end.
-    Switch,
+    ///
+    /// The number is the token of the replacement. A member ends that replacement if the router fails before the switch.
+    Switch(u64),
     /// Return the recorded keys.
     Changes {
         /// The position that the member's last answer had.

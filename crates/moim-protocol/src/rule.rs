@@ -323,6 +323,8 @@ rules! {
     MovesWait "wide-moves-wait",
     /// A part is finished only when the step has read its keys, even if another request has named them.
     KeysRead "wide-keys-read",
+    /// A step that reads a prepared part treats its keys as locked, even if the part has arrived after their reads.
+    LateParts "wide-late-parts",
 }
 
 rules! {
@@ -358,6 +360,8 @@ rules! {
     MergesTakeTurns "region-merges-take-turns",
     /// A retry that has run already gets its reply, once the other regions have its keys.
     LevelOfRetries "region-level-of-retries",
+    /// A deposed leader still answers a script that only waits for the copies of its level.
+    DecidedScripts "region-decided-scripts",
 }
 
 rules! {
@@ -418,6 +422,8 @@ rules! {
     AbsentMembersWait "guard-absent-members-wait",
     /// A member that holds a namespace accepts no new connection of a peer, which may have forgotten the hold.
     ReturningMembersWait "guard-returning-members-wait",
+    /// The members end a replacement whose router fails before the switch.
+    DesertedSwitches "guard-deserted-switches",
     /// A hold waits for the updates that read their keys in other regions before their steps.
     HeldRemoteReads "guard-held-remote-reads",
     /// A consistent group does not run a program with listings after its deadline, even if its message was delayed.

@@ -30,7 +30,7 @@ enums! {
         4 => Release,
         5 => Keep,
         6 => End,
-        7 => Switch,
+        7 => Switch(token),
         8 => Reserve(lasts_ms),
     }
     Answer {

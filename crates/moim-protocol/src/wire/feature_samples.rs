@@ -286,7 +286,7 @@ fn moments() -> impl Iterator<Item = CutMessage> {
         Step::Release,
         Step::Keep,
         Step::End,
-        Step::Switch,
+        Step::Switch(9),
         Step::Reserve(5),
     ];
     let changes = Answer::Changes { keys: vec!["seat:1".into()], until: 6, is_settled: true };

@@ -158,7 +158,9 @@ impl<'a> Prepared<'a> {
         self.check(&change)?;
         self.may_have_committed = true;
         self.server.node.handle().input(Input::ChangeRing(change));
-        if !wait_until(STAGE_WAIT, || self.state().is_some_and(|it| it.is_committed)).await {
+        // A member that has lost its link to this node ends the replacement.
+        wait_until(STAGE_WAIT, || self.state().is_none_or(|it| it.is_committed)).await;
+        if !self.state().is_some_and(|it| it.is_committed) {
             self.end();
             return Err(Reply::error(
                 "TIMEOUT a majority of the servers has not agreed in time, so the command may or may not take effect; check \
@@ -197,7 +199,7 @@ impl<'a> Prepared<'a> {
         };
         let walk = Walk::everywhere(&self.server.router, template)?;
         if let Some(mut moment) = Moment::begin(&walk, b"").await? {
-            moment.prepare_switch().await?;
+            moment.prepare_switch(self.token).await?;
             self.holds.insert(origin, moment);
         }
         Ok(())

@@ -245,8 +245,8 @@ impl Moment {
     }
 
     /// Lets each member hold the requests of its clients once it has another generation of the namespace.
-    pub async fn prepare_switch(&mut self) -> Result<(), Reply> {
-        self.hold(Step::Switch, true).await
+    pub async fn prepare_switch(&mut self, token: u64) -> Result<(), Reply> {
+        self.hold(Step::Switch(token), true).await
     }
 
     /// Waits for the requests that have begun in the former generation. It waits only briefly unless that generation `stays_in_use`.

@@ -51,7 +51,7 @@ use std::fmt;
 use moim_protocol::options::Options;
 
 use self::bank::Isolation;
-use crate::history::{CENTRES, Key, Needed, Operation, Use};
+use crate::history::{Answer, CENTRES, Call, Key, Needed, Operation, Use};
 use levels::FORGOTTEN_AFTER_US;
 pub use levels::Levels;
 
@@ -287,6 +287,16 @@ impl Conditions {
             && operations.iter().all(|it| is_majority(it.r) && is_majority(it.w))
     }
 
+    /// Whether a read may have seen a failed write that only the destroyed disks had. A write level above a majority lets a run
+    /// destroy that many. `docs/guarantees.md` says: "If most copies of a key are destroyed, any namespace can lose acknowledged writes."
+    fn may_lose_read(self, operations: &[&Operation]) -> bool {
+        let is_open = |it: &&Operation| {
+            it.call != Call::Read && matches!(it.answer, Answer::None | Answer::Unknown(_))
+        };
+        let Levels { n, disks_lost, .. } = self.levels;
+        n > 1 && 2 * disks_lost > n && operations.iter().any(is_open)
+    }
+
     /// Whether the answers to these requests on one key must have an order. That requires
     /// overlapping quorums, and reads that return only values which a quorum holds. In a sloppy
     /// namespace, no request may be slow enough to use a fallback.
@@ -337,7 +347,8 @@ pub fn judge(history: &[Operation], conditions: Conditions) -> Findings {
                 counter::check(&operations, conditions, &mut findings);
             }
             Use::Text => {
-                if conditions.orders_answers(&operations) {
+                if conditions.orders_answers(&operations) && !conditions.may_lose_read(&operations)
+                {
                     text::check(&operations, &mut findings);
                 }
                 lineage::check(&operations, conditions.levels, &mut findings);

@@ -56,6 +56,15 @@ fn paged_queues_keep_their_wake_ups_and_ids() {
     }
 }
 
+/// A read sees a write that has failed at `ALL`. Both of its copies are then destroyed.
+#[test]
+#[ignore = "slow"]
+fn a_failed_write_may_vanish_with_most_of_its_disks() {
+    let report = run(Settings { operations: 1_000, ..Settings::of_seed(7_402_841) });
+    assert!(report.violations.is_empty(), "{}", report.reproduce());
+    assert!(report.faults.contains_key("disks lost"), "no disk is lost in {}", report.reproduce());
+}
+
 /// Only the volumes of a group that its owner is copying may be incomplete.
 #[test]
 #[ignore = "slow"]

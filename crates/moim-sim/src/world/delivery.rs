@@ -249,7 +249,8 @@ impl World {
     }
 
     fn disk_us(&mut self, node: usize) -> u64 {
-        self.now_us + self.servers[node].disk_slow_us + self.chance.disks.delay(100, 20_000)
+        let slow_us = self.servers[node].disk_slow_us + self.servers[node].read_slow_us;
+        self.now_us + slow_us + self.chance.disks.delay(100, 20_000)
     }
 
     pub(super) fn disk_read(&mut self, node: usize, start: u32, input: Input) {

@@ -50,6 +50,8 @@ pub(crate) struct Server {
     pub(crate) paused: bool,
     /// The disk takes this much longer for everything, in microseconds.
     pub(crate) disk_slow_us: u64,
+    /// Each read takes this much longer, in microseconds.
+    pub(crate) read_slow_us: u64,
     /// A page of a large collection's rows, or of a group's keys, takes this much longer, in microseconds.
     pub(crate) page_slow_us: u64,
     pub(crate) long_turn: LongTurn,
@@ -204,6 +206,7 @@ impl Server {
             wake_us: None,
             paused: false,
             disk_slow_us: 0,
+            read_slow_us: 0,
             page_slow_us: 0,
             long_turn: LongTurn::None,
             list_slow_us: 0,

@@ -74,6 +74,7 @@ impl Step {
             state.store.note_read(&target.data_key, state.uptime_ms());
             state.limits.note_use(target, is_live, 0);
         }
+        self.note_own_part(at, state);
         self.load(at, stored, budget, state);
     }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use moim_commands::{KeySet, Keys};
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
+use moim_core::hidden::Hidden;
 use moim_core::ring::Slot;
 use moim_protocol::api::{Failure, Outcome};
 use moim_protocol::consensus::RequestKey;
@@ -221,6 +222,18 @@ impl Step {
             {
                 self.key_reads[position].needs_quorum = true;
             }
+        }
+    }
+
+    /// Locks the keys of this node's copy of a part. The owners take its checked read as proof that the step knows those locks.
+    pub(super) fn note_own_part(&mut self, at: usize, state: &NodeState) {
+        let target = &self.key_reads[at].target;
+        if Hidden::Part.matches(target.key())
+            && state.keeps(WideRule::LateParts)
+            && let Some(part) = state.store.locks.parts.get(&(self.queue.0, target.shared_key()))
+            && part.locks_keys()
+        {
+            part.head.keys.iter().for_each(|key| self.locks.prepared.insert(key));
         }
     }
 

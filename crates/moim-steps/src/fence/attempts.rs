@@ -4,6 +4,8 @@
 //! only attempts that were sent after its takeover, which they prove by quoting its clock. Any later attempt has then come
 //! to this leader too, or has ended its ballot. For earlier attempts the leader asks the owners (`recall`).
 
+use std::collections::btree_map::Entry;
+
 use moim_core::NodeId;
 use moim_core::merkle::Place;
 use moim_protocol::api::{DiskRoom, Failure, Intent, NotReady, Outcome, Queue, ReplicaError};
@@ -11,13 +13,14 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
 use moim_protocol::route::Voting;
-use moim_protocol::rule::{FenceRule, Safeguard};
+use moim_protocol::rule::{FenceRule, RegionRule, Safeguard};
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
 use moim_state::node_state::voting::voting_for;
 use moim_state::node_state::{Deadline, NodeState};
 
 use super::group::FencedGroup;
 use super::{Context, Fence};
+use crate::route_facts::names_all_keys;
 
 /// The sender of an attempt.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +47,8 @@ pub(super) struct Pending {
     is_retry: bool,
     /// Whether the request's reply is in an entry.
     pub(super) is_proposed: bool,
+    /// Whether it is a script with a write level of its own. No retry could bring its undeclared keys to that level.
+    pub(super) needs_this_leader: bool,
 }
 
 impl Fence {
@@ -83,13 +88,22 @@ impl Fence {
                 .and_then(|it| it.lead.as_ref()?.pending.get(&id))
                 .is_some_and(|it| it.caller.op == caller.op)
         };
-        if !is_pending(Voting::Global) && !is_pending(Voting::Regional) {
+        let is_completing = self.shared.completing.get(&id).is_some_and(|it| it.1.op == caller.op);
+        if !is_pending(Voting::Global) && !is_pending(Voting::Regional) && !is_completing {
             caller.answer(Answer::Unknown, state);
         }
     }
 
     /// Answers a request that has left its step.
     pub fn on_ended(&mut self, ticket: Ticket, mut outcome: Outcome, state: &mut NodeState) {
+        if let Entry::Occupied(kept) = self.shared.completing.entry(ticket.id)
+            && kept.get().0 == ticket.ballot
+        {
+            state.publish_ticketed(&mut outcome);
+            let has_failed = matches!(outcome, Outcome::Failed(_));
+            let answer = if has_failed { Answer::Unknown } else { Answer::Done(outcome) };
+            return kept.remove().1.answer(answer, state);
+        }
         let Some(group) = self.groups.get_mut(ticket.group) else { return };
         let lead = group.lead.as_mut().filter(|lead| lead.ballot() == ticket.ballot);
         let Some(pending) = lead.and_then(|lead| lead.pending.remove(&ticket.id)) else { return };
@@ -249,7 +263,11 @@ impl FencedGroup {
             let failure = Failure::Overloaded { queue: Queue::Operations, limit: limit as u64 };
             return caller.answer(Answer::Failed(failure), cx.state);
         }
-        let pending = Pending { caller, is_retry: attempt.doubt.is_some(), is_proposed: false };
+        let needs_this_leader = attempt.request.w.is_some()
+            && !names_all_keys(&attempt.request)
+            && cx.state.keeps(RegionRule::DecidedScripts);
+        let is_retry = attempt.doubt.is_some();
+        let pending = Pending { caller, is_retry, is_proposed: false, needs_this_leader };
         lead.pending.insert(attempt.id, pending);
         self.admit(*attempt, cx);
     }

@@ -271,7 +271,11 @@ impl FencedGroup {
         self.announce_chosen_anyway(cx.state);
         let Some(lead) = self.lead.take() else { return };
         self.note_given_up(lead.ballot(), lead.phase.batch(), cx.state);
-        for pending in lead.pending.values() {
+        for (&id, pending) in &lead.pending {
+            if pending.is_proposed && pending.needs_this_leader {
+                cx.shared.completing.insert(id, (lead.ballot(), pending.caller));
+                continue;
+            }
             let answer = match failure {
                 _ if pending.is_proposed => Answer::Unknown,
                 Some(failure) => self.no_majority(failure.clone()),
@@ -290,7 +294,7 @@ impl FencedGroup {
     }
 }
 
-/// The fate of a step whose ballot has ended. No client sees it, because the leader has answered them all.
+/// The fate of a step whose ballot has ended. No client sees it, because the leader tells them all to retry.
 pub(super) fn deposed() -> Decision {
     Decision::Failed(Outcome::Failed(Failure::NotReady(NotReady::Stopping)))
 }

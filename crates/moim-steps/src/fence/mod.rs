@@ -76,11 +76,12 @@ mod takeover;
 mod unfinished;
 mod voters;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::clock::Hlc;
 use moim_core::maps::VecMap;
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::consensus::{Ballot, RequestKey};
 use moim_protocol::message::fence::{GroupMessage, GroupRef, RoundId};
 use moim_protocol::route::Voting;
 use moim_protocol::scope::{GroupId, Scope};
@@ -124,6 +125,8 @@ struct Shared {
     held_reads: usize,
     barrier: Barrier,
     memory: Memory,
+    /// The requests that this node still answers although it has given up their ballot.
+    completing: BTreeMap<RequestKey, (Ballot, Caller)>,
     /// The finished rounds that the owners hear of at the end of the tick.
     notices: VecMap<NodeId, Vec<(GroupId, RoundId)>>,
 }

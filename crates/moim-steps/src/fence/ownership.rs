@@ -7,6 +7,7 @@
 use moim_core::maps::VecSet;
 use moim_core::merkle::Place;
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::message::fence::Answer;
 use moim_protocol::rule::FenceRule;
 use moim_protocol::scope::{GroupId, Scope};
 use moim_state::node_state::NodeState;
@@ -124,6 +125,9 @@ impl Fence {
         let cx =
             &mut Context { shared: &mut self.shared, state, neighbours: Neighbours::default() };
         self.groups.values_mut().for_each(|group| group.resign(None, cx));
+        for (_, caller) in std::mem::take(&mut self.shared.completing).into_values() {
+            caller.answer(Answer::Unknown, state);
+        }
     }
 
     /// The number of votes that keep a ring change from ending. The next owners may not know their entries.

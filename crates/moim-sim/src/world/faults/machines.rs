@@ -166,7 +166,7 @@ impl World {
 
     /// Stops a server gracefully, as an operator does. In a run without other faults, all other nodes
     /// must be serving.
-    pub(super) fn restart(&mut self, node: usize, lasts_us: u64) {
+    pub(in crate::world) fn restart(&mut self, node: usize, lasts_us: u64) {
         if self.plan.profile == Profile::Restarts && !self.is_ready() {
             return;
         }

@@ -140,6 +140,35 @@ fn a_read_waits_for_a_part_that_is_only_a_vote() {
     check(scenario, &[WideRule::VotesGuard]);
 }
 
+/// The next leader of `SECOND` stores the part only after a slow read. Its first step has an update and then the finish.
+#[test]
+fn a_step_that_finishes_a_part_does_not_run_an_earlier_request_on_its_keys() {
+    let scenario: Scenario = |it, [.., d, _]| {
+        let next = it.owners(&it.second)[1];
+        let reads = |world: &World| world.tally.get("disk reads").copied();
+        (0..8).try_for_each(|round| {
+            it.succeed(next, BOTH)?;
+            it.wait(NOTICE_US);
+            let (before, both) = (reads(it.act.world), it.begin(next, BOTH));
+            // The first read is for the part of `HOME`, which must not be late.
+            ensure(it.act.world.run_until(NOTICE_US, |world| reads(world) != before))?;
+            it.act.world.servers[next].read_slow_us = 70 * MS;
+            ensure(it.act.world.run_until(NOTICE_US, |world| has_part(world, d)))?;
+            let (filter, lone) =
+                (it.lose(Kind::Submit, &[(next, d)]), it.begin(next, "incr SECOND"));
+            let both = it.reply(both);
+            it.act.world.restart(d, 200 * MS);
+            let lone = it.reply(lone);
+            it.restore(filter);
+            it.act.world.servers[next].read_slow_us = 0;
+            ensure(!both.ends_with(&format!(";{lone}")))?;
+            it.wait(4 * NOTICE_US);
+            it.expect(next, "get SECOND", &(3 * round + 3).to_string())
+        })
+    };
+    check(scenario, &[WideRule::LateParts]);
+}
+
 #[test]
 fn a_listing_after_the_reply_has_the_new_key() {
     let scenario: Scenario = |it, [a, ..]| {

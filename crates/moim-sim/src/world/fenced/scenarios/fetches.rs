@@ -83,7 +83,12 @@ fn a_late_step_rejects_only_the_requests_for_large_collections() {
         act.send_commands(a, 0, &["incr visits"]);
         act.wait(5 * MS);
         act.world.servers[b].disk_slow_us = 0;
-        let looks = ["rpush jobs job", "incr visits"].map(|it| act.send_commands(a, 0, &[it]));
+        // With the default timeout, the push would get more time.
+        let timeout_ms = Some(act.world.options().request_timeout_ms);
+        let looks = ["rpush jobs job", "incr visits"].map(|command| {
+            let request = moim_protocol::Request { timeout_ms, ..act.transaction(0, &[command]) };
+            act.world.begin_home_request(a, request)
+        });
         looks.map(|it| act.reply(it)) == [None, Some("2".to_owned())]
     };
     check(scenario, &[]);

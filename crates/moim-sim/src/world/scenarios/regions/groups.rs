@@ -475,6 +475,22 @@ fn a_request_in_doubt_runs_once_although_its_voters_change() {
 }
 
 #[test]
+fn a_script_gets_its_reply_if_its_leader_resigns_while_the_other_region_stores_it() {
+    check(USUAL, RegionRule::DecidedScripts, |scene, [a, b, c, _]| {
+        let script = "eval 'incr k' 1 k";
+        scene.expect(b, script, "1")?;
+        let client = scene.world.connect(b, NAMESPACE).unwrap();
+        client.set_write_level(Some(Level::EachQuorum));
+        scene.world.send_commands(&client, &[script]);
+        scene.wait(TRIP_US / 4);
+        scene.world.restart(a, SECOND_US);
+        scene.expect(c, "incr k", "3")?;
+        let reply = scene.end(&Pending(client, 1));
+        ensure(reply == "2", reply)
+    });
+}
+
+#[test]
 fn no_number_is_repeated_while_the_voters_change() {
     check(NEAR, RegionRule::Regroup, |scene, [a, b, c, _]| {
         for level in [Level::Quorum, Level::LocalQuorum] {
