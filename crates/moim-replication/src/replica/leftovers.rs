@@ -58,6 +58,7 @@ impl Replica {
         let back: BTreeSet<_> =
             self.leftovers.places.extract_if(.., |place| is_back(place)).collect();
         // There may be many, so they are removed over several turns.
+        state.store.retain_used(&mut places);
         self.leftovers.places.append(&mut places);
         self.remove(
             back.into_iter().filter(|&place| !self.hints.has_any_in(place)).collect(),

@@ -15,7 +15,7 @@ use super::{Observation, Store};
 /// The trees that have an eviction time, each with the batch that stores it.
 #[derive(Debug, Default)]
 pub struct EvictionTimes {
-    by_place: SlabMap<Place, (EvictionTime, BatchId)>,
+    pub(super) by_place: SlabMap<Place, (EvictionTime, BatchId)>,
     /// The join of all times. It spares most reads of live values the lookup.
     highest: EvictionTime,
 }

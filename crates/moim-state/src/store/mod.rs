@@ -245,9 +245,7 @@ impl Store {
         self.logged.drop_rows(is_dropped_row);
         self.write_pages(|pages, writes| pages.forget(is_dropped_row, writes));
         self.write_rows(|rows, writes| rows.discard(|key, _| is_dropped(key), writes));
-        self.young.note(&self.batch);
-        let written = places.iter().copied().filter(|&it| self.young.may_have_data(it));
-        for (from, to) in keyspace::data_ranges(written) {
+        for (from, to) in keyspace::data_ranges(places.iter().copied()) {
             let (family, rows) = (Family::Data, keyspace::rows_of_trees(&from, &to));
             self.write(Write::DeleteRange { family, from, to });
             self.batch.push(Write::DeleteRange { family, from: rows.0, to: rows.1 });

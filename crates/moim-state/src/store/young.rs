@@ -1,7 +1,7 @@
 //! The partitions with data in the generations that have begun during this run.
 //!
 //! Keys are sorted by partition first, so dropping a generation takes two deleted ranges for each partition. A test suite
-//! flushes a few keys many times a second. The store therefore skips the partitions in which it has never written.
+//! flushes a few keys many times a second. A node therefore skips the partitions in which it has never written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +11,8 @@ use moim_core::ring::Partition;
 use moim_protocol::keyspace;
 use moim_protocol::membership::ClusterRecord;
 use moim_storage::{Family, Write};
+
+use super::Store;
 
 /// A generation with data in more partitions is dropped whole, so its later writes cost nothing here.
 const PARTITIONS_MAX: usize = 512;
@@ -50,8 +52,16 @@ impl YoungGenerations {
         }
     }
 
-    pub(super) fn may_have_data(&self, place: Place) -> bool {
+    fn may_have_data(&self, place: Place) -> bool {
         self.0.get(&place.namespace).is_none_or(|written| written.contains(&place.partition))
+    }
+}
+
+impl Store {
+    /// Keeps only the places in which this node may have stored something.
+    pub fn retain_used(&mut self, places: &mut BTreeSet<Place>) {
+        self.young.note(&self.batch);
+        places.retain(|it| self.young.may_have_data(*it) || self.evicted.by_place.contains_key(it));
     }
 }
 
@@ -64,23 +74,24 @@ mod tests {
     use super::*;
     use crate::node_state::NodeState;
 
-    /// Returns the number of ranges that a drop of the whole generation deletes.
-    fn deleted_ranges(is_young: bool, written: usize) -> usize {
+    /// Returns the number of places that a drop of the whole generation visits.
+    fn dropped_places(is_young: bool, written: usize) -> usize {
         let (store, namespace) = (&mut NodeState::first_of_three().store, NamespaceId(7));
         store.young.0.extend(is_young.then_some((namespace, BTreeSet::new())));
         for partition in PartitionCount::DEFAULT.all().take(written) {
             let key = Target::new(namespace, b"k", partition).data_key;
             store.write(Write::Put { family: Family::Data, key, value: Bytes::new() });
         }
-        let places = PartitionCount::DEFAULT.all().map(|partition| Place { partition, namespace });
-        store.drop_places(places.collect());
-        store.batch.iter().filter(|it| matches!(it, Write::DeleteRange { .. })).count()
+        let all = PartitionCount::DEFAULT.all();
+        let mut places = all.map(|partition| Place { partition, namespace }).collect();
+        store.retain_used(&mut places);
+        places.len()
     }
 
     #[test]
     fn a_drop_deletes_only_the_written_partitions_of_a_small_new_generation() {
-        let all = 2 * PartitionCount::DEFAULT.all().count();
+        let all = PartitionCount::DEFAULT.all().count();
         let cases = [(true, 0), (true, 3), (true, PARTITIONS_MAX + 1), (false, 0)];
-        assert_eq!(cases.map(|(is_young, keys)| deleted_ranges(is_young, keys)), [0, 6, all, all]);
+        assert_eq!(cases.map(|(is_young, keys)| dropped_places(is_young, keys)), [0, 3, all, all]);
     }
 }
