@@ -65,7 +65,9 @@ impl Levels {
     /// `docs/reference/merge-rules.md` says: "It wins over the other side's earlier `DEL` or `SET`."
     pub fn may_create_above(self, creation: &Operation, write: &Operation) -> bool {
         // Below a majority, no latch orders a concurrent write after the step.
-        let is_unordered = self.is_low() && !write.before(creation);
+        // A request without an answer may have run in a merging step, which has no latches either.
+        let lacks_latches = self.is_low() || (self.sloppy && creation.end.is_none());
+        let is_unordered = lacks_latches && !write.before(creation);
         // A later write that does not meet the creation is ordered by the clocks, as after a blind write.
         let is_older = creation.before(write) && self.meets(write, creation);
         self.merges() && !is_older && (is_unordered || !self.reads(creation, write))

@@ -284,6 +284,20 @@ mod tests {
     }
 
     #[test]
+    fn only_an_unanswered_creation_in_a_sloppy_namespace_may_replace_a_concurrent_write() {
+        let is_forbidden = |sloppy, answer: Answer| {
+            let mut story = Story::default();
+            story.tell((0, 5), Call::Edit(Edit::Add(7)), answer);
+            story.put((2, 3), 1, 10);
+            let levels = Levels { sloppy, ..Levels::strict(3, 2, 2) };
+            !levels.may_create_above(&story.operations[0], &story.operations[1])
+        };
+        let answered = || Answer::Edited(Ok(Reply::Integer(7)));
+        let cases = [(true, unknown()), (false, unknown()), (true, answered())];
+        assert_eq!(cases.map(|(sloppy, answer)| is_forbidden(sloppy, answer)), [false, true, true]);
+    }
+
+    #[test]
     fn a_revision_of_a_missing_key_needs_a_deletion_that_is_no_older() {
         let deleted = |times: (u64, u64)| {
             judge(b"7", false, |story| {
