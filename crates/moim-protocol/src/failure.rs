@@ -180,6 +180,17 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// Whether a queue of the coordinator or of a replica was full.
+    pub fn is_overload(&self) -> bool {
+        match self {
+            Self::Overloaded { .. } => true,
+            Self::Unavailable { missing, .. } => {
+                missing.iter().any(|(_, why)| *why == ReplicaError::Overloaded)
+            }
+            _ => false,
+        }
+    }
+
     /// Whether a write failed only because of full disks: it would have succeeded if those replicas
     /// had had room.
     pub fn is_for_want_of_room(&self) -> bool {

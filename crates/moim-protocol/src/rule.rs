@@ -558,6 +558,8 @@ rules! {
     LongerRecovery "guard-longer-recovery",
     /// A request that has failed without effect because of its leader's disk gets time for the next owner.
     NextOwner "guard-next-owner",
+    /// A request that may have run is retried until its deadline if it meets a full queue.
+    RetryInDoubt "guard-retry-in-doubt",
     /// A request in a consistent namespace goes round a leader that has stalled or yields.
     BypassInGroups "guard-bypass-in-groups",
     /// A page of keys needs a quorum in each of its partitions.

@@ -12,7 +12,7 @@ use moim_protocol::consensus::RequestKey;
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody, Doubt};
 use moim_protocol::route::{Reason, Refusal, Voting, choose};
-use moim_protocol::rule::{FenceRule, RegionRule};
+use moim_protocol::rule::{FenceRule, RegionRule, Safeguard};
 use moim_replication::quorums::{Job, Origin, Quorums, Referral, is_witness};
 use moim_state::admitted::{AdmittedRequest, unavailable};
 use moim_state::node_state::{NodeState, Timer};
@@ -591,7 +591,9 @@ impl Delivery {
         let awaits_load = matches!(&failure, Failure::Unavailable { intent: Intent::Read, missing, .. }
             if missing.iter().any(|(_, why)| *why == ReplicaError::CatchUp));
         let is_retried = op.waits_for_ring(Some(&failure), state)
-            || (awaits_load && op.job.admitted.wait_for_load(state));
+            || (awaits_load && op.job.admitted.wait_for_load(state))
+            // A request that may have run can only fail with a timeout, so it uses its time first.
+            || (op.doubted.is_some() && failure.is_overload() && state.keeps(Safeguard::RetryInDoubt));
         if !is_retried {
             return self.fail_attempts(*op, Outcome::Failed(failure), state);
         }
