@@ -385,6 +385,25 @@ fn a_server_that_misses_a_flush_acknowledges_no_write_to_the_old_keys() -> Resul
 
 #[test]
 #[ignore = "long"]
+fn no_client_sees_a_flush_while_a_failed_server_could_read_the_old_keys() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let (client, reader) = (&mut cluster.redis(1)?, &mut cluster.redis(2)?);
+    eventually("the keys are written", || fill(client, 400))?;
+    cluster.cut(3)?;
+    cluster.await_connected(&[1, 2], 2)?;
+    let version = || cluster.metric(2, "moim_cluster_record_version");
+    let before = version()?;
+    client.send(&command(&["FLUSHDB"]))?;
+    wait_until("the key is gone", || Ok(reader.call(&["GET", "{0}0"])? == Reply::Nil))?;
+    // The third record drops the old keys.
+    let records = version()? - before;
+    ensure!(records >= 3.0, "the reader saw the flush after {records} records");
+    ensure!(client.receive()?.is_ok());
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn a_flush_fails_if_a_server_that_is_cut_off_could_answer_strong_reads() -> Result<()> {
     let cluster = Cluster::start(3)?;
     let set = ["namespace", "set", "0", "r=ONE", "w=ALL", "sloppy=false", "--force"];

@@ -171,7 +171,7 @@ impl<'a> Prepared<'a> {
         for hold in self.holds.values() {
             hold.finish_switch(matches!(self.purpose, Replace::Swap(_))).await;
         }
-        self.holds.clear();
+        // The holds last until a failed server can no longer read the old keys.
         if behind.is_empty() || self.exclude_failed_server().await {
             return Ok(());
         }
