@@ -385,6 +385,19 @@ fn a_server_that_misses_a_flush_acknowledges_no_write_to_the_old_keys() -> Resul
 
 #[test]
 #[ignore = "long"]
+fn flushall_empties_sixteen_databases_beside_a_slow_disk() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    let client = &mut cluster.redis(1)?;
+    for database in 0..16 {
+        let lines = format!("SELECT {database}; SET k 1");
+        eventually("the key is written", || check(client, &lines, "OK"))?;
+    }
+    cluster.slow_disk(3, "commit=1500ms")?;
+    check(client, "FLUSHALL; KEYS *", "[]")
+}
+
+#[test]
+#[ignore = "long"]
 fn no_client_sees_a_flush_while_a_failed_server_could_read_the_old_keys() -> Result<()> {
     let cluster = Cluster::start(3)?;
     let (client, reader) = (&mut cluster.redis(1)?, &mut cluster.redis(2)?);

@@ -42,6 +42,20 @@ fn a_client_with_an_outdated_table_gets_an_error_instead_of_a_part_of_the_keys()
 
 #[test]
 #[ignore = "long"]
+fn a_client_with_a_table_from_before_a_join_must_reload_it() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    let mut client = Connection::open(cluster.addresses(1).cluster)?;
+    client.expect(&["CLUSTER", "SLOTS"])?;
+    cluster.join(&[4])?;
+    cluster.await_stable_ring(&[1, 2, 3, 4], 4)?;
+    let reply = client.call(&["DBSIZE"])?;
+    ensure!(reply.to_string().contains("CLUSTERDOWN"), "{reply}");
+    client.expect(&["DBSIZE"]).map(drop)
+}
+
+#[test]
+#[ignore = "long"]
 fn the_slot_tables_agree_while_one_link_is_cut() -> Result<()> {
     let cluster = Cluster::start(3)?;
     cluster.await_all_up(&[1, 2, 3])?;

@@ -7,6 +7,9 @@ use moim_core::{NamespaceId, NodeId};
 /// A member forgets a moment this long after its last question, in milliseconds.
 pub const LEASE_MS: u64 = 10_000;
 
+/// The hold of a switch lasts this many milliseconds, unless all members have switched or cannot reach the old keys.
+pub const SWITCH_MS: u64 = 9_000;
+
 /// The ends of a question or an answer. Any other node passes the message on, so that it can go round a failed link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ends {
@@ -47,7 +50,7 @@ pub enum Step {
     /// Like an exclusive hold, but it begins only when the namespace has another generation. The requests for the former one must not
     /// wait, because they would then run after the switch. A later [`Self::Hold`] waits for their end.
     ///
-    /// The number is the token of the replacement. A member ends that replacement if the router fails before the switch.
+    /// The number is the token of the replacement. The hold is reserved for [`SWITCH_MS`].
     Switch(u64),
     /// Return the recorded keys.
     Changes {

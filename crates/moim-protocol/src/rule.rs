@@ -422,8 +422,8 @@ rules! {
     AbsentMembersWait "guard-absent-members-wait",
     /// A member that holds a namespace accepts no new connection of a peer, which may have forgotten the hold.
     ReturningMembersWait "guard-returning-members-wait",
-    /// The members end a replacement whose router fails before the switch.
-    DesertedSwitches "guard-deserted-switches",
+    /// A member that cannot learn whether a replacement has committed asks for its end, and rejects its clients.
+    UndecidedSwitches "guard-undecided-switches",
     /// A hold waits for the updates that read their keys in other regions before their steps.
     HeldRemoteReads "guard-held-remote-reads",
     /// A consistent group does not run a program with listings after its deadline, even if its message was delayed.

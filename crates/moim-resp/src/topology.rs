@@ -20,6 +20,7 @@ use moim_protocol::membership::{ClusterRecord, MemberInfo};
 use moim_protocol::namespace::Namespace;
 
 use super::node::ServerNode;
+use super::outdated_tables::Versions;
 use super::redis_server::RedisServer;
 use super::slot_order;
 use super::slot_replies::SlotReplies;
@@ -124,6 +125,8 @@ pub(crate) struct SlotTable {
     node_epochs: VecMap<NodeId, u64>,
     /// How often a node has come into the table.
     arrivals: u64,
+    /// The version of the first table with this ring.
+    ring_since: u64,
 }
 
 impl SlotTable {
@@ -166,6 +169,8 @@ impl SlotTable {
             let is_new = |node| !table.source.present.contains(node);
             table.arrivals + u64::from(source.present.iter().any(is_new))
         });
+        let same_ring = previous.filter(|table| table.source.ring == source.ring);
+        let ring_since = same_ring.map_or(source.ring + arrivals, |table| table.ring_since);
         let epoch = (local.now().wall_ms / 1_000).max(previous.map_or(1, |table| table.epoch + 1));
         let node_epochs = node_epochs(&members, &leaders, epoch, previous);
         Self {
@@ -182,6 +187,7 @@ impl SlotTable {
             epoch,
             node_epochs,
             arrivals,
+            ring_since,
         }
     }
 
@@ -200,6 +206,11 @@ impl SlotTable {
     /// away from a healthy node, so that node has nothing to redirect.
     pub(crate) fn version(&self) -> u64 {
         self.source.ring + self.arrivals
+    }
+
+    /// The versions by which an outdated table is recognised.
+    pub(crate) fn versions(&self) -> Versions {
+        (self.version(), self.ring_since)
     }
 
     /// This node.

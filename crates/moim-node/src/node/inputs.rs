@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 use moim_core::{NamespaceId, NodeId};
-use moim_protocol::api::{Action, Input, ListedPage, ReadId, ReplicaError, Request};
+use moim_protocol::api::{
+    Action, Effect, Input, ListedPage, Outcome, ReadId, ReplicaError, Request,
+};
 use moim_protocol::exchange::{ExchangeQuestion, Terms};
 use moim_protocol::message::{
     MembershipMessage, Message, OpId, OverviewMessage, ReadPart, WriteResult,
@@ -15,7 +17,7 @@ use moim_replication::replica::{HintRequest, LoadResult, Replica, Work};
 use moim_state::node_state::{NOTHING, Task, Timer, long_work};
 use moim_state::overload::prefers_waiting;
 
-use super::Node;
+use super::{Node, undecided_switches};
 
 /// More tasks and local messages than any turn should need. Reaching it reveals an endless loop.
 const LOCAL_STEPS_MAX: u64 = 1 << 20;
@@ -55,6 +57,14 @@ impl Node {
             }
             Input::Request(id, request) if super::cut::is_about_cut(&request) => {
                 self.on_cut_request(id, &request);
+            }
+            Input::Request(id, _)
+            | Input::SilentRequest(id, _)
+            | Input::TransferRequest(id, _)
+            | Input::RequestAfter(id, ..)
+                if self.undecided_switches.is_overdue(state) =>
+            {
+                state.effects.push(Effect::Reply(id, Outcome::Failed(undecided_switches::FAILURE)));
             }
             Input::Request(id, request) if state.awaits_restore(&request) => {
                 state.reject_as_restoring(id);
@@ -271,7 +281,7 @@ impl Node {
         }
     }
 
-    fn on_forward_reply(&mut self, from: NodeId, op: OpId, outcome: moim_protocol::api::Outcome) {
+    fn on_forward_reply(&mut self, from: NodeId, op: OpId, outcome: Outcome) {
         self.coordinator.delivery_mut().on_forward_reply(from, op, outcome, &mut self.state);
     }
 

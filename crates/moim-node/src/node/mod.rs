@@ -27,6 +27,7 @@
 //! | `regrouping` | holding requests while the voters of a namespace change |
 //! | `cut` | taking a view of the cluster at one moment |
 //! | `moments` | recording changes and holding requests, so that a listing sees one moment |
+//! | `undecided_switches` | rejecting clients while a swap or a flush may have committed without this node |
 //! | `record_spread` | sending and fetching the record |
 //! | `recovery` | forced recovery, and excluding the lost members |
 //! | `changes` | checking a ring change before it starts, cancelling it, and explaining why it waits |
@@ -65,6 +66,7 @@ mod status;
 mod time;
 mod timers;
 mod transfers;
+mod undecided_switches;
 
 use std::collections::BTreeSet;
 
@@ -99,6 +101,7 @@ use crate::ring_change::{Recovery, RingChange};
 use crate::salvage_merge::SalvageMerge;
 use settings::PeerSettings;
 use transfers::Transfers;
+use undecided_switches::UndecidedSwitches;
 
 /// One member of the ring, driven by one event loop.
 #[derive(Debug)]
@@ -115,6 +118,7 @@ pub struct Node {
     regrouping: Option<Box<regrouping::Regrouping>>,
     cuts: cut::Cuts,
     moments: moments::Moments,
+    undecided_switches: UndecidedSwitches,
     metering: Metering,
     eviction: Eviction,
     ring_change: RingChange,
@@ -173,6 +177,7 @@ impl Node {
             regrouping: None,
             cuts: cut::Cuts::default(),
             moments: moments::Moments::default(),
+            undecided_switches: UndecidedSwitches::default(),
             metering: Metering::default(),
             eviction: Eviction::default(),
             ring_change: RingChange::new(votes),
@@ -202,6 +207,7 @@ impl Node {
         };
         node.kept_record = node.state.placement.version();
         node.kept_level = node.state.placement.record().map_or(FeatureLevel::BASE, |it| it.level);
+        node.undecided_switches = UndecidedSwitches::of_stored_record(&node.state);
         node.replica.resume_removal(former, &node.state);
         node.keep_generation();
         node.keep_disk_history();
@@ -433,6 +439,9 @@ impl Node {
     /// Checks that this node serves all its partitions. The error says what it is waiting for.
     pub fn readiness(&self) -> Result<(), Failure> {
         self.state.readiness()?;
+        if self.undecided_switches.is_overdue(&self.state) {
+            return Err(undecided_switches::FAILURE);
+        }
         let groups = self.consensus.catching_up().or_else(|| self.awaits_vote().then_some(0));
         groups.map_or(Ok(()), |groups| Err(Failure::NotReady(NotReady::CatchingUp { groups })))
     }

@@ -3,8 +3,6 @@
 //! A hold ends by itself if its router's node falls silent, or does not renew its lease. A hold that is reserved for a
 //! write first waits until that write can no longer take effect.
 //!
-//! A router that fails during a switch may have voted for it. Its members end that replacement, so that the vote cannot take effect later.
-//!
 //! A peer that connects during a hold may have restarted and forgotten it. That peer counts as down until the hold ends.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,9 +11,8 @@ use bytes::Bytes;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{Effect, Input, Outcome, ReplicaError, Request, RequestId};
 use moim_protocol::cut::CutMessage;
-use moim_protocol::membership::{Change, Replace, ReplacementChange, ReplacementStage};
 use moim_protocol::message::Message;
-use moim_protocol::moment::{Answer, Ends, LEASE_MS, Question, Step};
+use moim_protocol::moment::{Answer, Ends, LEASE_MS, Question, SWITCH_MS, Step};
 use moim_protocol::namespace::Namespace;
 use moim_protocol::rule::Safeguard;
 use moim_state::node_state::{NodeState, Timer};
@@ -87,8 +84,6 @@ struct Claim {
     hold: Grant,
     /// The generation whose replacement the hold waits for.
     awaits_switch: Option<NamespaceId>,
-    /// The token of that replacement, until this member has asked for its end.
-    replacement: Option<u64>,
     /// The unanswered question for a turn or a hold, and the time at which its answer is `Busy`.
     question: Option<(u64, u64)>,
 }
@@ -114,19 +109,8 @@ impl Claim {
             turn: Grant::None,
             hold: Grant::None,
             awaits_switch: None,
-            replacement: None,
             question: None,
         }
-    }
-
-    /// Returns the end of the awaited replacement, if the router has just failed.
-    fn deserted(&mut self, state: &NodeState) -> Option<Input> {
-        let has_failed = !state.can_ask(self.via) || self.until_mono_ms <= state.now.mono_ms;
-        let namespace = self.awaits_switch.filter(|_| has_failed)?;
-        let token = self.replacement.take().filter(|_| state.keeps(Safeguard::DesertedSwitches))?;
-        let (purpose, stage) = (Replace::Flush(vec![namespace]), ReplacementStage::End);
-        let end = ReplacementChange { token, purpose, stage };
-        Some(Input::ChangeRing(Change::Replace(Box::new(end))))
     }
 
     fn is_holding(&self) -> bool {
@@ -206,8 +190,7 @@ impl Moments {
     pub(super) fn on_peer_down(&mut self, peer: NodeId) {
         self.deferred.retain(|(from, _)| *from != peer);
         for database in self.by_origin.values_mut() {
-            let outlasts = |it: &Claim| it.reserved_mono_ms > 0 || it.awaits_switch.is_some();
-            database.claims.retain(|it| it.via != peer || outlasts(it));
+            database.claims.retain(|it| it.via != peer || it.reserved_mono_ms > 0);
             for claim in database.claims.iter_mut().filter(|it| it.via == peer) {
                 claim.until_mono_ms = 0;
             }
@@ -245,8 +228,10 @@ impl Database {
         );
         claim.question = Some((op, now_ms + BUSY_MS));
         let current = state.placement.namespaces().by_origin(origin).map(Namespace::id);
-        claim.replacement = if let Step::Switch(token) = step { Some(token) } else { None };
-        claim.awaits_switch = claim.replacement.and(current);
+        claim.awaits_switch = current.filter(|_| matches!(step, Step::Switch(_)));
+        if claim.awaits_switch.is_some() {
+            claim.reserved_mono_ms = now_ms + SWITCH_MS;
+        }
         if let Step::Hold { absent, .. } = step
             && state.options.keeps(Safeguard::AbsentMembersWait)
         {
@@ -370,6 +355,7 @@ impl Node {
     #[inline]
     pub(super) fn follow_switches(&mut self) {
         let state = &mut self.state;
+        self.undecided_switches.forget_decided(state);
         for (&origin, database) in &mut self.moments.by_origin {
             let current = state.placement.namespaces().by_origin(origin).map(Namespace::id);
             for claim in &mut database.claims {
@@ -407,6 +393,9 @@ impl Node {
             return send_question(member, call, question, &mut self.state);
         }
         let Question { id, origin, step } = question;
+        if let Step::Switch(token) = step {
+            self.undecided_switches.add(token, via, &self.state);
+        }
         let is_settled =
             matches!(step, Step::Changes { .. }) && self.is_settled_for((router, id), origin);
         let state = &mut self.state;
@@ -478,11 +467,10 @@ impl Node {
 
     #[cold]
     fn review_moments(&mut self) -> bool {
-        let (now_ms, mut released, mut ends) = (self.state.now.mono_ms, Vec::new(), Vec::new());
+        let (now_ms, mut released) = (self.state.now.mono_ms, Vec::new());
         let (is_halted, mut moments) =
             (self.state.halted.is_some(), std::mem::take(&mut self.moments));
         for (&origin, database) in &mut moments.by_origin {
-            ends.extend(database.claims.iter_mut().filter_map(|it| it.deserted(&self.state)));
             let end_ms = |it: &Claim| it.until_mono_ms.max(it.reserved_mono_ms);
             database.claims.retain(|it| now_ms < end_ms(it) && !is_halted);
             for claim in &mut database.claims {
@@ -527,7 +515,6 @@ impl Node {
                 .push(Effect::Reply(id, Outcome::Moment(Box::new(absence_of(member, state)))));
         }
         self.moments = moments;
-        released.append(&mut ends);
         let has_work = !released.is_empty() || !messages.is_empty();
         for input in messages.into_iter().map(|it| it.1).chain(released) {
             self.dispatch(input);

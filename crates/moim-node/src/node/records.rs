@@ -338,6 +338,9 @@ impl Node {
         if !self.state.avoids_stamps() {
             self.advance_end_of_eviction();
         }
+        for end in self.undecided_switches.ends(&self.state) {
+            self.ring_change.ask(end, &self.state);
+        }
         self.ring_change.on_tick(owed, self.moved_bytes(), &mut self.state);
         self.compare_all_records();
     }

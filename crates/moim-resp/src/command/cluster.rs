@@ -46,10 +46,10 @@ pub(crate) fn led_partitions(connection: &Connection) -> Result<Vec<Partition>, 
         )));
     }
     let client = (connection.peer.ip(), &connection.told_table);
-    if server.outdated_tables.must_reload(client, table.version()) {
+    if server.outdated_tables.must_reload(client, table.versions()) {
         return Err(Reply::error(
-            "CLUSTERDOWN a node has returned since this host got its slot table, so the command could \
-             miss keys. Reload the table and retry, or use the plain port",
+            "CLUSTERDOWN a node has returned or the ring has changed since this host got its slot table, so \
+             the command could miss keys. Reload the table and retry, or use the plain port",
         ));
     }
     Ok(table.own_partitions().collect())
@@ -86,7 +86,7 @@ fn table(call: &Call<'_>) -> Result<Rc<SlotTable>, Reply> {
 fn sent_table(call: &Call<'_>) -> Result<Rc<SlotTable>, Reply> {
     let (table, connection) = (table(call)?, call.connection);
     let client = (connection.peer.ip(), &connection.told_table);
-    call.server().outdated_tables.note_sent(client, table.version(), table.omitted.is_empty());
+    call.server().outdated_tables.note_sent(client, table.versions(), table.omitted.is_empty());
     Ok(table)
 }
 

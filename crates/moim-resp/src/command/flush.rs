@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use moim_commands::check_flush;
 use moim_core::NamespaceId;
 use moim_protocol::api::{Action, Failure};
@@ -26,7 +27,7 @@ use moim_router::{Fill, REPLACEMENTS_MAX, failure};
 use super::super::connection::Connection;
 use super::super::encode::Reply;
 use super::super::redis_server::RedisServer;
-use super::replacement::Prepared;
+use super::replacement::{MOMENTS_AT_ONCE, Prepared};
 use super::{Call, Decided, Route};
 
 /// The pauses before the retries of one page, in milliseconds. A flush fails when they are used up.
@@ -125,16 +126,15 @@ async fn attempt(
     let counted = targets.iter().filter(|it| it.keys > 0 && it.has_moments()).map(|it| it.origin);
     used.extend(counted.filter(|&it| Prepared::checked(server, Replace::Flush(vec![it])).is_ok()));
     let mut prepared = prepare(server, &targets, used).await?;
-    let is_replaced =
-        |it: &Target| prepared.as_ref().is_some_and(|all| all.spare(it.origin).is_some());
-    let mut methods = Vec::new();
-    for target in &targets {
-        methods.push(if is_replaced(target) {
-            Method::Replace
-        } else {
-            Method::of(target, &routed).await?
-        });
+    if let Some(prepared) = &mut prepared {
+        prepared.begin_moments().await?;
     }
+    let method = async |target: &Target| match &prepared {
+        Some(all) if all.spare(target.origin).is_some() => Ok(Method::Replace),
+        _ => Method::of(target, &routed).await,
+    };
+    let methods = stream::iter(&targets).map(method).buffered(MOMENTS_AT_ONCE);
+    let mut methods: Vec<_> = methods.try_collect().await?;
     // The targets ascend, as the holds of other commands do. That prevents a deadlock.
     let (mut stepped, mut replaced) = (Vec::new(), Vec::new());
     for (target, method) in targets.iter().zip(&mut methods) {
@@ -155,6 +155,9 @@ async fn attempt(
         return Ok(false);
     }
     if let Some(prepared) = prepared {
+        if prepared.has_ended() {
+            return Ok(false);
+        }
         prepared.commit().await?;
         *has_deleted = true;
     }
@@ -285,7 +288,7 @@ pub(crate) async fn replace_keys(
     }
     let prepared = Prepared::new(server, Replace::Flush(vec![origin])).await.ok()?;
     let reply = fill(prepared.spare(origin)?).await;
-    if reply.is_error() {
+    if reply.is_error() && !prepared.has_ended() {
         return Some(reply);
     }
     Some(prepared.commit().await.err().unwrap_or(reply))

@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use moim_commands::{Arguments, number};
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::Action;
 use moim_protocol::membership::{
     Change, ClusterRecord, Replace, Replacement, ReplacementChange, ReplacementStage,
 };
+use moim_protocol::moment::SWITCH_MS;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::{Input, Request};
 use moim_router::keyspace::Walk;
@@ -31,7 +32,7 @@ use super::{Call, Decided, Route};
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How long a stage waits for the members. A node drops a request that is not decided within ten seconds.
-const STAGE_WAIT: Duration = Duration::from_secs(9);
+const STAGE_WAIT: Duration = Duration::from_millis(SWITCH_MS);
 
 /// How long a flush waits for all members before it goes on without them.
 const FLUSH_WAIT: Duration = Duration::from_secs(2);
@@ -44,6 +45,12 @@ const PREPARED_MS: u64 = 90_000;
 
 /// The time that running requests have to finish in a flushed generation, in milliseconds.
 const COMMITTED_MS: u64 = 15_000;
+
+/// The moments of this many namespaces begin at once, because each waits for the slowest disk.
+pub(super) const MOMENTS_AT_ONCE: usize = 16;
+
+/// The error for a replacement that a member has ended before its commit.
+const ENDED: &str = "TRYAGAIN a server has restarted or was slow while the database was being replaced; nothing was changed";
 
 /// `SWAPDB index1 index2`.
 pub(super) fn swapdb(call: &Call<'_>) -> Decided {
@@ -144,15 +151,27 @@ impl<'a> Prepared<'a> {
         self.state()?.spares.get(&origin).copied()
     }
 
+    /// Whether a member has ended the replacement.
+    pub(super) fn has_ended(&self) -> bool {
+        self.state().is_none()
+    }
+
+    fn origins(&self) -> BTreeSet<NamespaceId> {
+        match &self.purpose {
+            Replace::Flush(origins) => origins.iter().copied().collect(),
+            Replace::Swap(origins) => BTreeSet::from(*origins),
+        }
+    }
+
     /// Exchanges the generations. Only after a `TIMEOUT` is the result unknown.
     pub(super) async fn commit(mut self) -> Result<(), Reply> {
-        let origins = match &self.purpose {
-            Replace::Flush(origins) => &origins[..],
-            Replace::Swap(origins) => origins,
-        };
+        self.begin_moments().await?;
         // The fixed order prevents a deadlock.
-        for origin in origins.iter().copied().collect::<BTreeSet<_>>() {
+        for origin in self.origins() {
             self.hold(origin).await?;
+        }
+        if self.has_ended() {
+            return Err(Reply::error(ENDED));
         }
         let change = self.change(ReplacementStage::Commit(self.now_ms() + COMMITTED_MS));
         self.check(&change)?;
@@ -182,27 +201,35 @@ impl<'a> Prepared<'a> {
         )))
     }
 
+    /// Begins the moments of the namespaces that have none yet.
+    pub(super) async fn begin_moments(&mut self) -> Result<(), Reply> {
+        let server = self.server;
+        let current =
+            |origin| server.node.namespaces(|all| Some((origin, all.by_origin(origin)?.id())));
+        let missing = self.origins().into_iter().filter(|it| !self.holds.contains_key(it));
+        let begin = async |(origin, namespace)| {
+            let (key, r, w, timeout_ms) = Default::default();
+            let template = Request { namespace, key, action: Action::Get, r, w, timeout_ms };
+            let moment = Moment::begin(&Walk::everywhere(&server.router, template)?, b"").await?;
+            Ok::<_, Reply>(moment.map(|it| (origin, it)))
+        };
+        let begun = stream::iter(missing.filter_map(current)).map(begin).buffered(MOMENTS_AT_ONCE);
+        let begun: Vec<_> = begun.try_collect().await?;
+        self.holds.extend(begun.into_iter().flatten());
+        Ok(())
+    }
+
     /// A server that has switched holds the clients of the namespaces until all have. So no client sees the old keys after another
     /// has seen the new ones.
     pub(super) async fn hold(&mut self, origin: NamespaceId) -> Result<(), Reply> {
-        let current = self.server.node.namespaces(|all| all.by_origin(origin).map(Namespace::id));
-        let Some(namespace) = current.filter(|_| !self.holds.contains_key(&origin)) else {
+        let mut absent = self.behind(u64::MAX);
+        let Some(moment) = self.holds.get_mut(&origin).filter(|it| !it.is_holding()) else {
             return Ok(());
         };
-        let template = Request {
-            namespace,
-            key: Bytes::new(),
-            action: Action::Get,
-            r: None,
-            w: None,
-            timeout_ms: None,
-        };
-        let walk = Walk::everywhere(&self.server.router, template)?;
-        if let Some(mut moment) = Moment::begin(&walk, b"").await? {
-            moment.prepare_switch(self.token).await?;
-            self.holds.insert(origin, moment);
-        }
-        Ok(())
+        moment.prepare_switch(self.token).await?;
+        // A swap drops no generation, so a member that does not expect it could use the wrong keys for good.
+        absent.retain(|&it| matches!(self.purpose, Replace::Swap(_)) && !moment.has_member(it));
+        if absent.is_empty() { Ok(()) } else { Err(unavailable(&absent)) }
     }
 
     /// Drops the flushed generations early. Returns whether at most one server has missed that, and can reach no quorum in them.

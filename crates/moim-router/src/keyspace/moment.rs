@@ -151,8 +151,14 @@ impl Moment {
         &self.asker.walk
     }
 
-    pub(crate) fn is_holding(&self) -> bool {
+    /// Whether the members have been asked for a hold.
+    pub fn is_holding(&self) -> bool {
         self.is_holding
+    }
+
+    /// Whether this member has answered every question.
+    pub fn has_member(&self, member: NodeId) -> bool {
+        self.members.contains_key(&member)
     }
 
     /// Corrects listings that began after the moment, so that they show one state. Holds the namespace only if it must.

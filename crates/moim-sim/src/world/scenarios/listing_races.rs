@@ -1,13 +1,10 @@
 //! Scripts that decide by a listing, and `KEYS` beside `RENAME`.
 
-use bytes::Bytes;
 use moim_commands::Reply;
 use moim_core::NamespaceId;
-use moim_protocol::api::{Action, Input, Request};
 use moim_protocol::cut::CutMessage;
-use moim_protocol::membership::{Change, Replace, ReplacementChange, ReplacementStage};
-use moim_protocol::message::{MembershipMessage, Message, Vote};
-use moim_protocol::moment::{Answer, Question, Step};
+use moim_protocol::message::Message;
+use moim_protocol::moment::{Answer, Step};
 use moim_protocol::mutations::Mutation;
 use moim_protocol::namespace::{Mode, Namespace, Namespaces};
 use moim_protocol::rule::Safeguard;
@@ -19,7 +16,6 @@ use crate::world::World;
 use crate::world::kinds::Kind;
 use crate::world::listing_races::has_won;
 use crate::world::network::Cut;
-use crate::world::server::Server;
 
 const ROUNDS: u64 = 30;
 
@@ -29,7 +25,7 @@ const SEATS: (Race, &str) = (World::race_for_seats, "races for seats");
 const LOCK: (Race, &str) = (World::race_for_lock, "races for a lock");
 const MOVING_KEY: (Race, &str) = (World::list_moving_key, "listings of a moving key");
 
-fn founded(nodes: usize, without: Option<Safeguard>) -> World {
+pub(super) fn founded(nodes: usize, without: Option<Safeguard>) -> World {
     let (mut settings, plan) = plan_in_shards(1, nodes, 1);
     settings.mutation = without.map(Mutation::Unguarded);
     let mut world = World::with_plan(&settings, plan);
@@ -55,56 +51,6 @@ fn listings_see_one_moment_and_never_fail_in_a_healthy_cluster() {
         }
         assert_eq!(world.routers.failures, 0);
     }
-}
-
-/// The router has voted for its commit, and its server crashes before another node has heard of that vote.
-#[test]
-fn a_flush_does_not_take_effect_when_its_crashed_server_returns() {
-    let is_flushed = |without| {
-        let (mut world, origin, token) = (founded(3, without), NamespaceId(0), 7);
-        let until_ms = world.wall_ms(0) + 90_000;
-        let request = |world: &mut World, token, stage| {
-            let change = ReplacementChange { token, purpose: Replace::Flush(vec![origin]), stage };
-            world.hand(0, Input::ChangeRing(Change::Replace(Box::new(change))));
-        };
-        request(&mut world, token, ReplacementStage::Prepare(until_ms));
-        wait(&mut world, SECOND_US);
-        let members: Vec<_> = world.servers.iter().map(Server::id).collect();
-        for step in [Step::Begin(origin, Bytes::new()), Step::Switch(token)] {
-            for &member in &members {
-                let question = Question { id: 1, origin, step: step.clone() };
-                let action = Action::Moment(Box::new((member, question)));
-                let (key, r, w, timeout_ms) = Default::default();
-                world
-                    .begin_request(0, Request { namespace: origin, key, action, r, w, timeout_ms });
-            }
-            wait(&mut world, SECOND_US / 10);
-        }
-        world.network.delay_by(|it| match it {
-            Message::Membership(MembershipMessage::Vote { vote, .. })
-                if matches!(**vote, Vote::Accept(_)) =>
-            {
-                SECOND_US
-            }
-            _ => 0,
-        });
-        request(&mut world, token, ReplacementStage::Commit(until_ms));
-        wait(&mut world, SECOND_US / 10);
-        for link in [(0, 1), (0, 2)] {
-            world.network.cut(link, Cut::Lose);
-        }
-        world.crash_now(0, false);
-        world.network.delay_by(|_| 0);
-        wait(&mut world, 12 * SECOND_US);
-        world.heal_all();
-        world.start(0);
-        wait(&mut world, 5 * SECOND_US);
-        // The next change of the record finds the vote.
-        request(&mut world, token + 1, ReplacementStage::Prepare(until_ms));
-        wait(&mut world, 5 * SECOND_US);
-        world.latest_record().unwrap().replacements.current.of(origin).id != origin
-    };
-    assert_eq!([None, Some(Safeguard::DesertedSwitches)].map(is_flushed), [false, true]);
 }
 
 #[test]

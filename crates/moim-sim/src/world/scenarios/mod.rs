@@ -32,6 +32,7 @@ mod routers;
 mod scans;
 mod shard_moves;
 mod staged_copies;
+mod switches;
 mod timers;
 
 use moim_protocol::mutations::Mutation;

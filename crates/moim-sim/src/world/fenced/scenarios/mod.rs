@@ -374,15 +374,18 @@ fn a_deposed_leader_does_not_read_a_part_of_a_step() {
 
 #[test]
 fn a_request_that_may_have_run_waits_for_room_at_the_next_leader() {
-    let scenario: Scenario = |act, [a, b, _, d, e]| {
+    let scenario: Scenario = |act, [a, b, _, d, _]| {
         let limit = std::mem::replace(&mut act.world.common.options.operations_max, 1);
         act.restart(b);
         act.world.common.options.operations_max = limit;
         act.wait(PATIENCE_US);
         act.create_counter(d);
-        act.lose(Kind::Answer, vec![(a, d), (a, e)]);
-        let looks = [d, e].map(|node| act.send_commands(node, 0, &["incr n"]));
-        act.wait(MOMENT_US);
+        act.lose(Kind::Answer, vec![(a, d)]);
+        let looks = [d; 2].map(|node| {
+            let look = act.send_commands(node, 0, &["incr n"]);
+            act.wait(MOMENT_US);
+            look
+        });
         act.world.crash_now(a, true);
         looks.into_iter().all(|look| act.reply(look).is_some()) && act.ends_with("2")
     };
