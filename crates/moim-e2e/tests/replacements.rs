@@ -1,7 +1,7 @@
 //! `SWAPDB`, and flushes that replace all keys of a database at once.
 
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use moim_e2e::redis::command;
@@ -381,6 +381,51 @@ fn a_server_that_misses_a_flush_acknowledges_no_write_to_the_old_keys() -> Resul
     check(cut_off, "SET lost 1", "(error)")?;
     cluster.heal()?;
     eventually("the server is back", || check(cut_off, "KEYS *", "['k']"))
+}
+
+/// Sends a command to server 1, and returns some time after this server has the preparation.
+fn prepare(cluster: &Cluster, words: &[&str], server: u16, after_ms: u64) -> Result<Connection> {
+    let version = || cluster.metric(server, "moim_cluster_record_version");
+    let (before, mut client) = (version()?, cluster.redis(1)?);
+    client.send(&command(words))?;
+    wait_until("the command has begun", || Ok(version()? > before))?;
+    thread::sleep(Duration::from_millis(after_ms));
+    Ok(client)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_flush_from_before_a_crash_deletes_no_later_write() -> Result<()> {
+    let cluster = Cluster::start(1)?;
+    for round in 0..8 {
+        check(&mut cluster.redis(1)?, "SET k 1; SELECT 1; SET k 1", "OK")?;
+        cluster.slow_disk(1, "commit=100ms")?;
+        let _client = prepare(&cluster, &["FLUSHALL"], 1, 60 * round)?;
+        cluster.kill(&[1])?;
+        cluster.restart(&[1])?;
+        // The new user needs a change of the record, which finds any open vote.
+        let lines = format!("SET later 1; ACL SETUSER user{round}; GET later");
+        check(&mut cluster.redis(1)?, &lines, "'1'")?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_server_whose_disk_stalls_during_a_swap_does_not_serve_the_other_database() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    check(&mut cluster.redis(1)?, "SET k zero; SELECT 1; SET k one", "OK")?;
+    cluster.slow_disk(1, "commit=200ms")?;
+    cluster.slow_disk(2, "commit=200ms")?;
+    let mut client = prepare(&cluster, &["SWAPDB", "0", "1"], 3, 450)?;
+    cluster.slow_disk(3, "commit=20s")?;
+    step!("SWAPDB returned {}", client.receive()?);
+    let [healthy, stalled] = [2, 3].map(|server| cluster.call(server, &["GET", "k"]));
+    let (healthy, stalled) = (healthy?, stalled?);
+    step!("GET returned {healthy} and {stalled}");
+    ensure!(healthy.error().is_none() && (stalled == healthy || stalled.error().is_some()));
+    Ok(())
 }
 
 #[test]

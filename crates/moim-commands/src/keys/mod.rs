@@ -100,7 +100,6 @@ struct Entry {
 
 /// See the module's documentation.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent of each other")]
 pub struct Keys {
     rules: Rules,
     entries: entries::Entries,

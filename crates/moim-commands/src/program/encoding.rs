@@ -75,7 +75,9 @@ impl Code {
         }
         if !deadlines.is_empty() {
             put_list(out, deadlines.iter().map(|it| &*it.0));
-            deadlines.iter().for_each(|it| out.put_varint(it.1));
+            for (_, deadline_ms) in deadlines {
+                out.put_varint(*deadline_ms);
+            }
         }
         if let Some(listings) = self.listings.as_ref().filter(|listings| !listings.is_empty()) {
             out.put_varint(listings.count.map_or(0, |count| count + 1));
