@@ -273,6 +273,7 @@ pub enum NotReady {
     /// This server has founded a cluster alone, but is meant to be in another one.
     OtherCluster,
     /// The namespace is being converted or switched to one slot, and briefly rejects writes.
+    /// Or this node does not know whether a swap or a flush of it has committed.
     Switching,
     /// The node has corrected its time since the write arrived, so its deadline may be wrong.
     ClockCorrected,

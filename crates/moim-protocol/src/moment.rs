@@ -50,7 +50,8 @@ pub enum Step {
     /// Like an exclusive hold, but it begins only when the namespace has another generation. The requests for the former one must not
     /// wait, because they would then run after the switch. A later [`Self::Hold`] waits for their end.
     ///
-    /// The number is the token of the replacement. The hold is reserved for [`SWITCH_MS`].
+    /// The number is 0 at first. Just before the commit, the router repeats the step with the token of the replacement.
+    /// That reserves the hold for [`SWITCH_MS`].
     Switch(u64),
     /// Return the recorded keys.
     Changes {

@@ -17,7 +17,7 @@ use moim_replication::replica::{HintRequest, LoadResult, Replica, Work};
 use moim_state::node_state::{NOTHING, Task, Timer, long_work};
 use moim_state::overload::prefers_waiting;
 
-use super::{Node, undecided_switches};
+use super::Node;
 
 /// More tasks and local messages than any turn should need. Reaching it reveals an endless loop.
 const LOCAL_STEPS_MAX: u64 = 1 << 20;
@@ -58,13 +58,8 @@ impl Node {
             Input::Request(id, request) if super::cut::is_about_cut(&request) => {
                 self.on_cut_request(id, &request);
             }
-            Input::Request(id, _)
-            | Input::SilentRequest(id, _)
-            | Input::TransferRequest(id, _)
-            | Input::RequestAfter(id, ..)
-                if self.undecided_switches.is_overdue(state) =>
-            {
-                state.effects.push(Effect::Reply(id, Outcome::Failed(undecided_switches::FAILURE)));
+            _ if let Some((id, failure)) = self.undecided_switches.reject(&input, state) => {
+                state.effects.push(Effect::Reply(id, Outcome::Failed(failure)));
             }
             Input::Request(id, request) if state.awaits_restore(&request) => {
                 state.reject_as_restoring(id);

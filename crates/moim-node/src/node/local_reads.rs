@@ -95,7 +95,7 @@ impl Node {
             !record.backups.restores.contains_key(&read.namespace)
                 && self.state.admission().is_ok()
                 && !self.moments.holds(policy)
-                && !self.undecided_switches.is_overdue(&self.state)
+                && self.undecided_switches.failure(read.namespace, &self.state).is_none()
         };
         (may_be_local && !policy.is_consistent() && is_open()).then_some(r)
     }

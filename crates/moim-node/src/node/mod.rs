@@ -439,9 +439,7 @@ impl Node {
     /// Checks that this node serves all its partitions. The error says what it is waiting for.
     pub fn readiness(&self) -> Result<(), Failure> {
         self.state.readiness()?;
-        if self.undecided_switches.is_overdue(&self.state) {
-            return Err(undecided_switches::FAILURE);
-        }
+        self.undecided_switches.readiness()?;
         let groups = self.consensus.catching_up().or_else(|| self.awaits_vote().then_some(0));
         groups.map_or(Ok(()), |groups| Err(Failure::NotReady(NotReady::CatchingUp { groups })))
     }

@@ -229,7 +229,7 @@ impl Database {
         claim.question = Some((op, now_ms + BUSY_MS));
         let current = state.placement.namespaces().by_origin(origin).map(Namespace::id);
         claim.awaits_switch = current.filter(|_| matches!(step, Step::Switch(_)));
-        if claim.awaits_switch.is_some() {
+        if matches!(step, Step::Switch(1..)) {
             claim.reserved_mono_ms = now_ms + SWITCH_MS;
         }
         if let Step::Hold { absent, .. } = step
@@ -393,8 +393,8 @@ impl Node {
             return send_question(member, call, question, &mut self.state);
         }
         let Question { id, origin, step } = question;
-        if let Step::Switch(token) = step {
-            self.undecided_switches.add(token, via, &self.state);
+        if let Step::Switch(token @ 1..) = step {
+            self.undecided_switches.add(token, origin, via, &self.state);
         }
         let is_settled =
             matches!(step, Step::Changes { .. }) && self.is_settled_for((router, id), origin);

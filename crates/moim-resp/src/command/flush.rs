@@ -134,7 +134,11 @@ async fn attempt(
         _ => Method::of(target, &routed).await,
     };
     let methods = stream::iter(&targets).map(method).buffered(MOMENTS_AT_ONCE);
-    let mut methods: Vec<_> = methods.try_collect().await?;
+    let methods: Result<Vec<_>, _> = methods.try_collect().await;
+    if prepared.as_ref().is_some_and(Prepared::has_ended) {
+        return Ok(false);
+    }
+    let mut methods = methods?;
     // The targets ascend, as the holds of other commands do. That prevents a deadlock.
     let (mut stepped, mut replaced) = (Vec::new(), Vec::new());
     for (target, method) in targets.iter().zip(&mut methods) {

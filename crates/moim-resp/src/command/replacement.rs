@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use moim_commands::{Arguments, number};
 use moim_core::{NamespaceId, NodeId};
@@ -43,7 +44,8 @@ const FINISH_WAIT: Duration = Duration::from_millis(200);
 /// The time that a transaction has to fill a spare, in milliseconds.
 const PREPARED_MS: u64 = 90_000;
 
-/// The time that running requests have to finish in a flushed generation, in milliseconds.
+/// The time that running requests have to finish in a flushed generation, in milliseconds. If a member does not expect the commit,
+/// that generation is dropped before the holds can end, even if this node fails.
 const COMMITTED_MS: u64 = 15_000;
 
 /// The moments of this many namespaces begin at once, because each waits for the slowest disk.
@@ -97,7 +99,8 @@ pub(super) struct Prepared<'a> {
     /// The nodes of the failed server for which a flush does not wait.
     failed: Vec<NodeId>,
     holds: BTreeMap<NamespaceId, Moment>,
-    may_have_committed: bool,
+    /// When the commit was proposed.
+    proposed: Option<Instant>,
 }
 
 impl<'a> Prepared<'a> {
@@ -116,9 +119,9 @@ impl<'a> Prepared<'a> {
 
     /// Fails if this node already knows an obstacle.
     pub(super) fn checked(server: &'a RedisServer, purpose: Replace) -> Result<Self, Reply> {
-        let token = server.router.draw();
+        let token = server.router.draw().max(1);
         let (failed, holds) = Default::default();
-        let mut this = Self { server, token, purpose, failed, holds, may_have_committed: false };
+        let mut this = Self { server, token, purpose, failed, holds, proposed: None };
         this.check(&this.change(ReplacementStage::Prepare(0)))?;
         this.failed = this.behind(0);
         this.check_failed()?;
@@ -170,12 +173,19 @@ impl<'a> Prepared<'a> {
         for origin in self.origins() {
             self.hold(origin).await?;
         }
+        let absent = self.announce_commit().await?;
         if self.has_ended() {
             return Err(Reply::error(ENDED));
         }
-        let change = self.change(ReplacementStage::Commit(self.now_ms() + COMMITTED_MS));
+        // A swap drops no generation, so a member that does not expect it could use the wrong keys for good.
+        if !absent.is_empty() && matches!(self.purpose, Replace::Swap(_)) {
+            return Err(unavailable(&absent));
+        }
+        let is_expected = absent.is_empty() && self.failed.is_empty();
+        let lasts_ms = if is_expected { COMMITTED_MS } else { SWITCH_MS / 2 };
+        let change = self.change(ReplacementStage::Commit(self.now_ms() + lasts_ms));
         self.check(&change)?;
-        self.may_have_committed = true;
+        self.proposed = Some(Instant::now());
         self.server.node.handle().input(Input::ChangeRing(change));
         // A member that has lost its link to this node ends the replacement.
         wait_until(STAGE_WAIT, || self.state().is_none_or(|it| it.is_committed)).await;
@@ -192,6 +202,7 @@ impl<'a> Prepared<'a> {
         }
         // The holds last until a failed server can no longer read the old keys.
         if behind.is_empty() || self.exclude_failed_server().await {
+            self.holds.clear();
             return Ok(());
         }
         Err(Reply::error(format!(
@@ -222,14 +233,19 @@ impl<'a> Prepared<'a> {
     /// A server that has switched holds the clients of the namespaces until all have. So no client sees the old keys after another
     /// has seen the new ones.
     pub(super) async fn hold(&mut self, origin: NamespaceId) -> Result<(), Reply> {
-        let mut absent = self.behind(u64::MAX);
-        let Some(moment) = self.holds.get_mut(&origin).filter(|it| !it.is_holding()) else {
-            return Ok(());
-        };
-        moment.prepare_switch(self.token).await?;
-        // A swap drops no generation, so a member that does not expect it could use the wrong keys for good.
-        absent.retain(|&it| matches!(self.purpose, Replace::Swap(_)) && !moment.has_member(it));
-        if absent.is_empty() { Ok(()) } else { Err(unavailable(&absent)) }
+        match self.holds.get_mut(&origin).filter(|it| !it.is_holding()) {
+            Some(moment) => moment.prepare_switch().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Announces the commit in all moments at once. Returns the members that have missed that.
+    async fn announce_commit(&mut self) -> Result<Vec<NodeId>, Reply> {
+        let (token, mut absent) = (self.token, self.behind(u64::MAX));
+        let told =
+            try_join_all(self.holds.values_mut().map(|it| it.announce_commit(token))).await?;
+        absent.retain(|member| told.iter().any(|it| !it.contains(member)));
+        Ok(absent)
     }
 
     /// Drops the flushed generations early. Returns whether at most one server has missed that, and can reach no quorum in them.
@@ -296,8 +312,17 @@ impl<'a> Prepared<'a> {
 
 impl Drop for Prepared<'_> {
     fn drop(&mut self) {
-        if !self.may_have_committed && self.state().is_some() {
-            self.end();
+        match self.proposed {
+            None if !self.has_ended() => self.end(),
+            // The command has failed, or its client has left. A member may still use the old keys.
+            Some(proposed) if !self.holds.is_empty() => {
+                let holds = std::mem::take(&mut self.holds);
+                tokio::task::spawn_local(async move {
+                    tokio::time::sleep_until((proposed + STAGE_WAIT).into()).await;
+                    drop(holds);
+                });
+            }
+            _ => {}
         }
     }
 }

@@ -253,9 +253,9 @@ fn not_ready(reason: NotReady) -> String {
                                    mount its data volume, or start it with node.join and an empty data directory; to \
                                    keep its data instead, see its log"
             .to_owned(),
-        NotReady::Switching => {
-            "the namespace is changing its settings and briefly rejects writes".to_owned()
-        }
+        NotReady::Switching => "the namespace is changing its settings and briefly rejects writes, or this server \
+                                has missed the result of a SWAPDB or flush; retry, or use another server"
+            .to_owned(),
         NotReady::Restoring => "a backup is being restored into this namespace; if `moim backup \
                                 restore` was interrupted, run it again"
             .to_owned(),

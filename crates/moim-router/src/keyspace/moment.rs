@@ -156,11 +156,6 @@ impl Moment {
         self.is_holding
     }
 
-    /// Whether this member has answered every question.
-    pub fn has_member(&self, member: NodeId) -> bool {
-        self.members.contains_key(&member)
-    }
-
     /// Corrects listings that began after the moment, so that they show one state. Holds the namespace only if it must.
     pub(super) async fn settle(&mut self, lists: &mut Lists) -> Result<(), Reply> {
         if self.catch_up(lists).await? { Ok(()) } else { self.hold_settled(lists, false).await }
@@ -251,8 +246,17 @@ impl Moment {
     }
 
     /// Lets each member hold the requests of its clients once it has another generation of the namespace.
-    pub async fn prepare_switch(&mut self, token: u64) -> Result<(), Reply> {
-        self.hold(Step::Switch(token), true).await
+    pub async fn prepare_switch(&mut self) -> Result<(), Reply> {
+        self.hold(Step::Switch(0), true).await
+    }
+
+    /// Tells the members that the commit of this replacement follows at once. Returns those that expect it.
+    pub async fn announce_commit(&mut self, token: u64) -> Result<Vec<NodeId>, Reply> {
+        let answers = self.ask(&|_| Step::Switch(token)).await?;
+        if answers.values().any(|it| *it != Answer::Done) {
+            return Err(self.failure(BUSY).await);
+        }
+        Ok(answers.into_keys().collect())
     }
 
     /// Waits for the requests that have begun in the former generation. It waits only briefly unless that generation `stays_in_use`.

@@ -103,10 +103,13 @@ fn a_flush_does_not_take_effect_after_all_servers_have_restarted() {
 fn a_server_that_cannot_store_the_commit_stops_serving_before_the_holds_end() {
     let serves = |without| {
         let mut world = prepared(without);
+        let client = world.connect_racer_to(2).unwrap();
         world.servers[2].disk_slow_us = 30 * SECOND_US;
         request(&mut world, TOKEN, ReplacementStage::Commit);
         wait(&mut world, (SWITCH_MS - 2_000) * 1_000);
-        world.servers[2].node.as_ref().unwrap().readiness().is_ok()
+        assert_eq!(world.servers[2].node.as_ref().unwrap().readiness(), Ok(()));
+        world.send_commands(&client, &["get k".to_owned()]);
+        world.await_success(&client).unwrap().is_some()
     };
     assert_eq!([None, Some(Safeguard::UndecidedSwitches)].map(serves), [false, true]);
 }
