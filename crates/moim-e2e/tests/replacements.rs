@@ -421,8 +421,8 @@ fn a_server_whose_disk_stalls_during_a_swap_does_not_serve_the_other_database() 
     let mut client = prepare(&cluster, &["SWAPDB", "0", "1"], 3, 450)?;
     cluster.slow_disk(3, "commit=20s")?;
     step!("SWAPDB returned {}", client.receive()?);
-    let [healthy, stalled] = [2, 3].map(|server| cluster.call(server, &["GET", "k"]));
-    let (healthy, stalled) = (healthy?, stalled?);
+    let healthy = cluster.redis(2)?.call(&["GET", "k"])?;
+    let stalled = cluster.redis(3)?.call(&["GET", "k"])?;
     step!("GET returned {healthy} and {stalled}");
     ensure!(healthy.error().is_none() && (stalled == healthy || stalled.error().is_some()));
     Ok(())
