@@ -75,6 +75,8 @@ pub struct Ticket {
     pub checks_expiry: bool,
     /// Whether another owner could lead the request without this one.
     pub may_pass_on: bool,
+    /// Whether the request is a script that has asked for copies in other regions. A retry makes those copies only of its named keys.
+    pub is_completed_by_name: bool,
     /// How long after the request's deadline the owners may still vote for its step, in milliseconds.
     pub overtime_ms: u32,
     /// Whether the outcome is the request's own result, as opposed to the failure of its step.

@@ -1,6 +1,7 @@
 //! The coordinator's part in a fenced step. The step reads and runs as usual, and then proposes its writes
 //! and replies to its group (`fence`) instead of sending them to the replicas.
 
+use bytes::Bytes;
 use moim_commands::Edit;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -142,7 +143,9 @@ impl Queues {
         let writes: Vec<StepWrite> = edits.into_iter().map(write).collect();
         let reply = |(at, waiter): (usize, &Waiter)| {
             let id = waiter.kept_id(at >= before_edits, state)?;
-            Some((id, encode_outcome(&waiter.kept_outcome())))
+            // A retry gets a timeout instead of an empty outcome.
+            let is_kept = waiter.may_complete(writes.iter().map(|it| it.target.key()));
+            Some((id, if is_kept { encode_outcome(&waiter.kept_outcome()) } else { Bytes::new() }))
         };
         let mut replies: Replies = step.ran.iter().enumerate().filter_map(reply).collect();
         limit_replies(&mut replies, &writes);

@@ -1,5 +1,6 @@
 //! A request in a slot's queue or step, with the results of its programs so far.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use moim_commands::program::Access;
@@ -166,6 +167,15 @@ impl Waiter {
  && pushes::removals(self.programs().iter(), |_| true).is_empty()
     }
 
+    /// Whether a retry could bring these written keys to the request's level.
+    pub(super) fn may_complete<'a>(&self, mut written: impl Iterator<Item = &'a [u8]>) -> bool {
+        if !matches!(&self.origin, Origin::Fenced(ticket) if ticket.is_completed_by_name) {
+            return true;
+        }
+        let named: BTreeSet<_> = self.named_keys().collect();
+        written.all(|key| named.contains(key))
+    }
+
     /// The outcome that a retry of the request gets, once it has run.
     pub(super) fn kept_outcome(&self) -> Outcome {
         match self.task {
@@ -268,6 +278,7 @@ mod tests {
                 is_retry: false,
                 checks_expiry: false,
                 may_pass_on: false,
+                is_completed_by_name: false,
                 overtime_ms: 0,
                 has_run: false,
                 is_patient: false,

@@ -14,6 +14,7 @@ use moim_protocol::message::OpId;
 use moim_protocol::message::fence::{Answer, Attempt, Call, CallBody};
 use moim_protocol::route::Voting;
 use moim_protocol::rule::{FenceRule, RegionRule, Safeguard};
+use moim_protocol::voting::needs_other_regions;
 use moim_state::fence_tasks::{Admitted, FenceTask, Ticket};
 use moim_state::node_state::voting::voting_for;
 use moim_state::node_state::{Deadline, NodeState};
@@ -337,6 +338,9 @@ impl FencedGroup {
         let is_patient = request.is_patient(&state.options) && !checks_expiry;
         request.timeout_ms = Some(left_ms.saturating_add(state.queued_ms));
         let (ballot, is_retry) = (lead.ballot(), attempt.doubt.is_some());
+        let is_completed_by_name = self.id.is_regional
+            && request.w.is_some_and(|w| needs_other_regions(w, self.voters.sets.in_force))
+            && !names_all_keys(&request);
         let ticket = Ticket {
             group: self.id,
             ballot,
@@ -344,6 +348,7 @@ impl FencedGroup {
             is_retry,
             checks_expiry,
             may_pass_on,
+            is_completed_by_name,
             overtime_ms,
             has_run: false,
             is_patient,

@@ -246,8 +246,11 @@ impl Question {
             (request.w.unwrap_or(policy.w), state.placement.centres(&voters.owners, policy));
         // The client's node completes a level that counts other regions (`delivery/remote_reads`).
         if self.attempt.is_regional && needs_other_regions(w, voters.sets.in_force) {
+            // From level 7 on, no entry has the outcome of a script that may have written other keys.
+            let has_named_keys =
+                names_all_keys(request) || state.feature_level() >= FeatureLevel::SEVEN;
             return !holders.is_empty()
-                && (request.w.is_none() || names_all_keys(request))
+                && (request.w.is_none() || has_named_keys)
                 && state.keeps(RegionRule::LevelOfRetries);
         }
         // One holder proves that the entry is chosen, so a majority has it or has voted for it.

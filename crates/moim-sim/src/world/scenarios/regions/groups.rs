@@ -477,13 +477,30 @@ fn a_request_in_doubt_runs_once_although_its_voters_change() {
 #[test]
 fn a_script_gets_its_reply_if_its_leader_resigns_while_the_other_region_stores_it() {
     check(USUAL, RegionRule::DecidedScripts, |scene, [a, b, c, _]| {
-        let script = "eval 'incr k' 1 k";
+        // No retry could complete the key `k`, because the script does not name it.
+        let script = "eval 'incr k' 1 {k}x";
         scene.expect(b, script, "1")?;
         let client = scene.world.connect(b, NAMESPACE).unwrap();
         client.set_write_level(Some(Level::EachQuorum));
         scene.world.send_commands(&client, &[script]);
         scene.wait(TRIP_US / 4);
         scene.world.restart(a, SECOND_US);
+        scene.expect(c, "incr k", "3")?;
+        let reply = scene.end(&Pending(client, 1));
+        ensure(reply == "2", reply)
+    });
+}
+
+#[test]
+fn a_script_that_names_its_keys_gets_its_reply_from_the_next_leader() {
+    check(USUAL, RegionRule::LevelOfRetries, |scene, [a, b, c, _]| {
+        let script = "eval 'incr k' 1 k";
+        scene.expect(b, script, "1")?;
+        let client = scene.world.connect(b, NAMESPACE).unwrap();
+        client.set_write_level(Some(Level::EachQuorum));
+        scene.world.send_commands(&client, &[script]);
+        scene.wait(TRIP_US / 4);
+        scene.world.crash_now(a, false);
         scene.expect(c, "incr k", "3")?;
         let reply = scene.end(&Pending(client, 1));
         ensure(reply == "2", reply)
