@@ -424,6 +424,8 @@ rules! {
     ReturningMembersWait "guard-returning-members-wait",
     /// A member that cannot learn whether a replacement has committed asks for its end, and rejects its clients.
     UndecidedSwitches "guard-undecided-switches",
+    /// A node that has left keeps running until a member has the record without it.
+    ToldLeaves "guard-told-leaves",
     /// A hold waits for the updates that read their keys in other regions before their steps.
     HeldRemoteReads "guard-held-remote-reads",
     /// A consistent group does not run a program with listings after its deadline, even if its message was delayed.

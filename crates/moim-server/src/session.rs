@@ -134,7 +134,8 @@ pub(super) async fn serve(
         NodeSession::begin(config, engine, boot, notes.clone(), shard, stopping, transport).await?;
     let (mut stop, mut is_useless) = (pin!(stop), false);
     if session.handle.view(NodeApi::has_left) {
-        is_useless = session.hints().await == 0 && session.handle.view(NodeApi::removal).is_none();
+        is_useless = session.hints().await == 0
+            && session.handle.view(|node| node.removal().is_none() && !node.has_untold_leave());
         // Another node of this server may have something left.
         if is_useless && session.shard.count() == 1 {
             return Err(ServerError::HasLeft { data: session.server_directory() });
@@ -512,7 +513,8 @@ impl NodeSession {
             let removal = self.handle.view(NodeApi::removal);
             self.shard.keeps_data(removal.as_ref().is_some_and(|it| it.is_done && it.keeps_data()));
             let unfinished = removal.filter(|removal| !removal.is_done);
-            if self.shard.settle(hints == 0 && unfinished.is_none()) {
+            let is_untold = self.handle.view(NodeApi::has_untold_leave);
+            if self.shard.settle(hints == 0 && unfinished.is_none() && !is_untold) {
                 return;
             }
             if begun.elapsed() > HAND_OVER_LOG_DELAY && log.admits("hand-over", "waiting") {
@@ -520,6 +522,8 @@ impl NodeSession {
                     removal::log_progress(removal);
                 } else if hints > 0 {
                     info!(hints, "this node has left, and exits when it has delivered its hints");
+                } else if is_untold {
+                    info!("this node has left, and exits when a remaining server has learnt that");
                 }
             }
             sleep(LOOK).await;

@@ -181,6 +181,10 @@ impl NodeApi for Node {
         members
     }
 
+    fn has_untold_leave(&self) -> bool {
+        Self::has_untold_leave(self)
+    }
+
     fn is_record_everywhere(&self) -> bool {
         Self::is_record_everywhere(self)
     }

@@ -34,6 +34,12 @@ impl Node {
         self.state.has_left()
     }
 
+    /// Whether this node has voted for its own leave, and no member has confirmed the result. The members may be too few to
+    /// repeat that vote.
+    pub fn has_untold_leave(&self) -> bool {
+        self.ring_change.has_untold_leave(&self.state)
+    }
+
     /// Returns the number of hints, or `None` until all of them have been read from disk.
     pub fn hints(&self) -> Option<u64> {
         self.replica.hints_known()
@@ -325,6 +331,7 @@ impl Node {
     pub(super) fn on_ring_change_tick(&mut self) {
         self.replica.look_at_leftovers();
         self.replica.continue_removal(&mut self.state);
+        self.ring_change.forget_told_leave(&mut self.state);
         self.decide_recovery();
         self.recovery.ask_again(&mut self.state);
         self.advance_restore();

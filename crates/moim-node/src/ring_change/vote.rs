@@ -208,6 +208,25 @@ impl RingChange {
         self.has_vote(state) && !state.completeness.is_rejoining() && !has_accepted
     }
 
+    /// Whether this node still has its vote for the record with which it has left.
+    pub(crate) fn has_untold_leave(&self, state: &NodeState) -> bool {
+        self.votes.acceptor.accepted.is_some()
+            && self.votes.version == state.placement.version()
+            && state.has_left()
+            && state.keeps(Safeguard::ToldLeaves)
+    }
+
+    /// Discards that vote once a member has the record.
+    pub(crate) fn forget_told_leave(&mut self, state: &mut NodeState) {
+        let mut members = state.record().into_iter().flat_map(|it| &it.members);
+        if self.has_untold_leave(state)
+            && members.any(|it| state.peers.record_of(it.member.node) >= self.votes.version)
+        {
+            self.votes.acceptor.accepted = None;
+            self.keep_votes(state);
+        }
+    }
+
     /// Returns the name of the disk that this node has now.
     pub(crate) fn disk(&self) -> u64 {
         self.votes.disk

@@ -158,6 +158,9 @@ pub trait NodeApi: 'static {
     /// Whether all connected members have adopted this node's record.
     fn is_record_everywhere(&self) -> bool;
 
+    /// Whether this node has left, and no member has confirmed that it knows.
+    fn has_untold_leave(&self) -> bool;
+
     /// Returns the other shard of this server that should coordinate a request, because it owns the key.
     fn owning_shard(&self, request: &Request) -> Option<NodeId>;
 

@@ -149,6 +149,9 @@ impl World {
     }
 
     pub(super) fn part(&mut self, node: usize) {
+        if self.servers[node].node.as_ref().is_some_and(Node::has_untold_leave) {
+            return self.plan_sequel(PARTS_US, Sequel::Part(node));
+        }
         if self.servers[node].is_up() {
             self.hand(node, Input::Stop);
         }
@@ -157,15 +160,21 @@ impl World {
 
     pub(super) fn left(&mut self, node: usize) {
         // The node first hands over the hints that it accepted before it learned that it had left.
-        let is_needed =
-            |node: &Node| node.stats().hints > 0 || node.removal().is_some_and(|it| !it.is_done);
+        let is_needed = |node: &Node| {
+            node.stats().hints > 0
+                || node.has_untold_leave()
+                || node.removal().is_some_and(|it| !it.is_done)
+        };
         let server = &self.servers[node];
-        let was_handing_over =
-            || server.is_startable() && server.disk.get(Family::Meta, META_FORMER_RECORD).is_some();
         // A leaver's lost disk counts as a lost vote until every member knows of the leave.
         let counts_it = |member: &Server| {
             let record = member.node.as_ref().and_then(Node::record);
             member.is_member() && record.is_none_or(|it| it.member(server.id()).is_some())
+        };
+        let may_be_untold = self.servers.iter().filter(|it| it.is_member()).all(counts_it);
+        let was_handing_over = || {
+            server.is_startable()
+                && (may_be_untold || server.disk.get(Family::Meta, META_FORMER_RECORD).is_some())
         };
         let is_lost_voter = server.part == Part::Leaver
             && self.failed_copies.contains(&node)

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use moim_core::NamespaceId;
+use moim_node::Node;
 use moim_protocol::Input;
 use moim_protocol::membership::{Change, SHARED_WEIGHT};
 use moim_protocol::message::{MembershipMessage, Message};
@@ -11,6 +12,7 @@ use moim_protocol::namespace::{Namespace, Slots};
 use moim_protocol::rule::Safeguard;
 
 use super::lifetimes::{calm, founded_plainly};
+use super::listing_races::founded;
 use super::{SECOND_US, wait};
 use crate::plan::Settings;
 use crate::random::Random;
@@ -200,6 +202,29 @@ fn requests_fail_without_retries() {
     let fails =
         |seed| !failures(seed, 2, Growth::Servers(1), Some(Safeguard::RingRetries)).is_empty();
     assert!((1..=8).any(fails));
+}
+
+#[test]
+fn the_last_server_serves_although_it_was_down_when_the_other_one_left() {
+    let serves = |without: Option<Safeguard>| {
+        (0..2).all(|leaver| {
+            let mut world = founded(2, without);
+            let (stayer, id) = (1 - leaver, world.servers[leaver].id());
+            world.hand(leaver, Input::ChangeRing(Change::Leave(id)));
+            let has_left =
+                |world: &World| world.servers[leaver].node.as_ref().is_none_or(Node::has_left);
+            assert!(world.run_until(60 * SECOND_US, has_left));
+            world.crash_now(stayer, true);
+            wait(&mut world, 10 * SECOND_US);
+            world.start(stayer);
+            let is_alone = |world: &World| {
+                let record = world.servers[stayer].node.as_ref().and_then(Node::record);
+                record.is_some_and(|it| it.is_outsider(id))
+            };
+            world.run_until(30 * SECOND_US, is_alone)
+        })
+    };
+    assert_eq!([None, Some(Safeguard::ToldLeaves)].map(serves), [true, false]);
 }
 
 /// These runs have more than eight nodes, and lose one announcement of the first record.
