@@ -554,6 +554,11 @@ impl NodeSession {
                 "stopped before the hand-over was finished, and this directory may hold the only copy of some data: start it again"
             );
         }
+        if self.handle.view(NodeApi::has_untold_leave) {
+            warn!(
+                "stopped before a remaining server had learnt of the leave: start this node again"
+            );
+        }
         let hints = self.handle.view(NodeApi::stats).hints;
         if hints > 0 {
             warn!(

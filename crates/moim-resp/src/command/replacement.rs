@@ -44,9 +44,11 @@ const FINISH_WAIT: Duration = Duration::from_millis(200);
 /// The time that a transaction has to fill a spare, in milliseconds.
 const PREPARED_MS: u64 = 90_000;
 
-/// The time that running requests have to finish in a flushed generation, in milliseconds. If a member does not expect the commit,
-/// that generation is dropped before the holds can end, even if this node fails.
+/// The time that running requests have to finish in a flushed generation, in milliseconds.
 const COMMITTED_MS: u64 = 15_000;
+
+/// The same if a member does not expect the commit. The generation is then dropped before the holds end, even if this node fails.
+const UNEXPECTED_COMMIT_MS: u64 = SWITCH_MS / 2;
 
 /// The moments of this many namespaces begin at once, because each waits for the slowest disk.
 pub(super) const MOMENTS_AT_ONCE: usize = 16;
@@ -119,6 +121,7 @@ impl<'a> Prepared<'a> {
 
     /// Fails if this node already knows an obstacle.
     pub(super) fn checked(server: &'a RedisServer, purpose: Replace) -> Result<Self, Reply> {
+        // In `Step::Switch`, 0 stands for no token.
         let token = server.router.draw().max(1);
         let (failed, holds) = Default::default();
         let mut this = Self { server, token, purpose, failed, holds, proposed: None };
@@ -182,7 +185,7 @@ impl<'a> Prepared<'a> {
             return Err(unavailable(&absent));
         }
         let is_expected = absent.is_empty() && self.failed.is_empty();
-        let lasts_ms = if is_expected { COMMITTED_MS } else { SWITCH_MS / 2 };
+        let lasts_ms = if is_expected { COMMITTED_MS } else { UNEXPECTED_COMMIT_MS };
         let change = self.change(ReplacementStage::Commit(self.now_ms() + lasts_ms));
         self.check(&change)?;
         self.proposed = Some(Instant::now());
