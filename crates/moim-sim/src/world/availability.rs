@@ -90,6 +90,12 @@ impl World {
         let owners = record.ring.holders_of(partition, &policy.n);
         let owners = owners.filter_map(|owner| self.index_of(owner));
         let owners: Vec<usize> = owners.collect();
+        // `docs/runbooks/lost-disk.md` says: "With `n=1`, the lost keys had no other copy."
+        if let [owner] = owners[..]
+            && self.servers[owner].node.as_ref().is_some_and(|it| it.blocked_partitions() > 0)
+        {
+            return None;
+        }
         let is_reached = |owner: &&usize| side.contains(owner);
         let reached: Vec<usize> = owners.iter().filter(is_reached).copied().collect();
         // The owners that remain cannot settle a step if one of them has no vote.
