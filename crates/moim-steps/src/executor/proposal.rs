@@ -1,7 +1,6 @@
 //! The coordinator's part in a fenced step. The step reads and runs as usual, and then proposes its writes
 //! and replies to its group (`fence`) instead of sending them to the replicas.
 
-use bytes::Bytes;
 use moim_commands::Edit;
 use moim_core::NodeId;
 use moim_core::clock::Hlc;
@@ -22,6 +21,7 @@ use super::queues::Queues;
 use super::ranks::ranks_at_creation;
 use super::step::{Step, StepKey};
 use super::waiter::Waiter;
+use crate::fence::publications::withhold;
 
 /// An entry does not keep an outcome that would make it larger than this many bytes. A retry of that request gets a timeout.
 const ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX - (8 << 20);
@@ -143,9 +143,9 @@ impl Queues {
         let writes: Vec<StepWrite> = edits.into_iter().map(write).collect();
         let reply = |(at, waiter): (usize, &Waiter)| {
             let id = waiter.kept_id(at >= before_edits, state)?;
-            // A retry gets a timeout instead of an empty outcome.
+            let outcome = encode_outcome(&waiter.kept_outcome());
             let is_kept = waiter.may_complete(writes.iter().map(|it| it.target.key()));
-            Some((id, if is_kept { encode_outcome(&waiter.kept_outcome()) } else { Bytes::new() }))
+            Some((id, if is_kept { outcome } else { withhold(&outcome, state) }))
         };
         let mut replies: Replies = step.ran.iter().enumerate().filter_map(reply).collect();
         limit_replies(&mut replies, &writes);

@@ -4,6 +4,7 @@
 //! before the new leader's first step. Receivers recognise a duplicate by its ticket.
 
 use bytes::Bytes;
+use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::fence::Entry;
 use moim_protocol::wire::submission::decode_outcome;
 use moim_state::node_state::NodeState;
@@ -13,6 +14,15 @@ use super::group::FencedGroup;
 
 /// A leader that is heard this many milliseconds after an entry was stored has sent that entry's messages.
 const SENT_MS: u64 = 250;
+
+/// This first byte marks an outcome that no retry may get. No outcome begins with it.
+const WITHHELD: u8 = 0xff;
+
+/// Changes an encoded outcome so that a retry gets a timeout. From level 7 on, a takeover still publishes its messages.
+pub(crate) fn withhold(outcome: &[u8], state: &NodeState) -> Bytes {
+    let keeps_messages = state.feature_level() >= FeatureLevel::SEVEN;
+    if keeps_messages { [&[WITHHELD], outcome].concat().into() } else { Bytes::new() }
+}
 
 /// The positions of a group's last stored entries in the node's memory. A leader may send its next entry just before the
 /// messages of the last one, so there are two.
@@ -32,6 +42,7 @@ fn is_of_this_run(entry: &Entry, state: &NodeState) -> bool {
 
 fn publish(replies: &Bytes, state: &mut NodeState) {
     for (_, reply) in Entry::decode_replies(replies.clone()) {
+        let reply = reply.slice(usize::from(reply.starts_with(&[WITHHELD]))..);
         if let Ok(mut outcome) = decode_outcome(reply) {
             state.publish_ticketed(&mut outcome);
         }
@@ -93,7 +104,7 @@ mod tests {
         RoundId { ballot: Ballot { record, round: leader, node: NodeId(leader), run: 1 }, number }
     }
 
-    /// An owner that has stored three entries of node 2. They began this long before the owner's start.
+    /// An owner that has stored three entries of node 2. They began this long before the owner's start. The last outcome is withheld.
     fn with_entries(age_ms: u64) -> (Fence, GroupId, NodeState) {
         let (mut fence, mut state) = (Fence::default(), NodeState::first_of_three());
         state.completeness.rejoin_check = None;
@@ -108,7 +119,12 @@ mod tests {
             });
             let id = RequestKey { origin: (NodeId(2), 1), number };
             let begun = Hlc::from_millis(state.now.wall_ms - age_ms);
-            let entry = Entry::new(begun, &[], &vec![(id, encode_outcome(&outcome))]);
+            let mut outcome = encode_outcome(&outcome);
+            if number == 3 {
+                outcome = withhold(&outcome, &state);
+                assert!(decode_outcome(outcome.clone()).is_err(), "a retry could get the outcome");
+            }
+            let entry = Entry::new(begun, &[], &vec![(id, outcome)]);
             let (round, chosen) =
                 (round_of(2, number, &state), GroupMessage::Chosen(Some(Arc::new(entry))));
             fence.on_message(NodeId(2), group.into(), round, chosen, &mut state);
