@@ -22,8 +22,9 @@ impl RingChange {
     ) -> bool {
         let reachable = record.ring.members().iter().filter(|member| state.can_ask(member.node));
         let rank = reachable.take_while(|member| member.node != state.own()).count() as u64;
-        // A vote among many members can take longer than the wait of one rank.
-        let voting_mono_ms = if state.peers.is_large() { self.voting_until_mono_ms } else { 0 };
+        // A vote among many members or across regions can take longer than the wait of one rank.
+        let is_slow = state.peers.is_large() || record.spans_data_centres();
+        let voting_mono_ms = if is_slow { self.voting_until_mono_ms } else { 0 };
         state.now.mono_ms >= since_mono_ms.max(voting_mono_ms) + rank * RANK_MS
     }
 
