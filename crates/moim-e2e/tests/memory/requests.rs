@@ -122,10 +122,7 @@ fn read_large_transaction(cluster: &Cluster) -> Result<()> {
     let expected = vec![value().as_str().into(), Reply::Nil, value().as_str().into()];
     let is_right = exec(cluster, &commands)? == Reply::Array(expected);
     ensure!(is_right, "a transaction within the limit has a wrong reply");
-    match exec(cluster, &gets(KEYS))? {
-        Reply::Array(replies) => ensure_error(&replies[KEYS - 1], "output limit"),
-        reply => ensure_error(&reply, "output limit"),
-    }
+    ensure_error(&exec(cluster, &gets(KEYS))?, "Read fewer keys at once")
 }
 
 fn read_pipeline(cluster: &Cluster) -> Result<()> {
