@@ -428,6 +428,34 @@ fn a_server_whose_disk_stalls_during_a_swap_does_not_serve_the_other_database() 
     Ok(())
 }
 
+/// The holds of a command last 9 s or more unless somebody ends them.
+#[test]
+#[ignore = "long, timed"]
+fn a_client_that_leaves_a_slow_swap_does_not_hold_up_the_others() -> Result<()> {
+    let cluster = Cluster::start(3)?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    check(&mut cluster.redis(1)?, "SET k zero; SELECT 1; SET k one", "OK")?;
+    let cases = [300, 600, 900, 1200].into_iter().flat_map(|it| [(it, false), (it, true)]);
+    for (after_ms, is_killed) in cases {
+        (1..=3).try_for_each(|server| cluster.slow_disk(server, "commit=250ms"))?;
+        let client = prepare(&cluster, &["SWAPDB", "0", "1"], 3, after_ms)?;
+        if is_killed {
+            cluster.call(1, &["CLIENT", "KILL", "TYPE", "normal"])?;
+        }
+        drop(client);
+        (1..=3).try_for_each(|server| cluster.slow_disk(server, ""))?;
+        let began = Instant::now();
+        while began.elapsed() < Duration::from_secs(2) {
+            let reply = cluster.call(2, &["GET", "k"])?;
+            ensure!(reply.bytes().is_some(), "{after_ms} ms, killed: {is_killed}: {reply}");
+            thread::sleep(Duration::from_millis(50));
+        }
+        let waited = began.elapsed();
+        ensure!(waited < Duration::from_secs(6), "{after_ms} ms, killed: {is_killed}: {waited:?}");
+    }
+    Ok(())
+}
+
 #[test]
 #[ignore = "long"]
 fn flushall_empties_sixteen_databases_beside_a_slow_disk() -> Result<()> {

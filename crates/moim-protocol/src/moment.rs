@@ -77,6 +77,11 @@ impl Step {
     pub fn has_answer(&self) -> bool {
         !matches!(self, Self::Keep | Self::End)
     }
+
+    /// Whether the step runs even if its client has left. These steps finish a switch or end a hold, which other clients wait for.
+    pub fn outlives_client(&self) -> bool {
+        matches!(self, Self::Hold { .. } | Self::Release | Self::End)
+    }
 }
 
 /// A member's answer.

@@ -395,6 +395,10 @@ impl Waiting {
             && let Some((_, Some(waiter))) = self.place(id)
         {
             waiter.is_long_poll = true;
+        } else if matches!(&request.action, Action::Moment(it) if it.1.step.outlives_client())
+            && let Some((_, Some(waiter))) = self.place(id)
+        {
+            waiter.client = None;
         }
         id
     }

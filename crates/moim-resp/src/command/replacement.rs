@@ -23,6 +23,7 @@ use moim_protocol::namespace::Namespace;
 use moim_protocol::{Input, Request};
 use moim_router::keyspace::Walk;
 use moim_router::keyspace::moment::Moment;
+use moim_runtime::handle::NodeHandle;
 
 use super::super::connection::Connection;
 use super::super::encode::Reply;
@@ -319,15 +320,31 @@ impl Drop for Prepared<'_> {
             None if !self.has_ended() => self.end(),
             // The command has failed, or its client has left. A member may still use the old keys.
             Some(proposed) if !self.holds.is_empty() => {
-                let holds = std::mem::take(&mut self.holds);
+                let (holds, node) =
+                    (std::mem::take(&mut self.holds), self.server.node.handle().clone());
+                let (token, is_swap) = (self.token, matches!(self.purpose, Replace::Swap(_)));
                 tokio::task::spawn_local(async move {
-                    tokio::time::sleep_until((proposed + STAGE_WAIT).into()).await;
-                    drop(holds);
+                    let patience = STAGE_WAIT.saturating_sub(proposed.elapsed());
+                    if wait_until(patience, || is_decided_everywhere(&node, token)).await {
+                        for hold in holds.values() {
+                            hold.finish_switch(is_swap).await;
+                        }
+                    }
                 });
             }
             _ => {}
         }
     }
+}
+
+/// Whether all members have a record in which this replacement has committed or ended.
+fn is_decided_everywhere(node: &NodeHandle, token: u64) -> bool {
+    node.view(|node| {
+        node.record().is_some_and(|record| {
+            record.replacements.open.get(&token).is_none_or(|it| it.is_committed)
+                && node.members_behind(record.version).is_empty()
+        })
+    })
 }
 
 /// Whether one machine can neither write in a namespace, nor answer a read that must see the latest write.
