@@ -145,7 +145,7 @@ impl Queues {
             let id = waiter.kept_id(at >= before_edits, state)?;
             let outcome = encode_outcome(&waiter.kept_outcome());
             let is_kept = waiter.may_complete(writes.iter().map(|it| it.target.key()));
-            Some((id, if is_kept { outcome } else { withhold(&outcome, state) }))
+            Some((id, if is_kept { outcome } else { withhold(&outcome, state.feature_level()) }))
         };
         let mut replies: Replies = step.ran.iter().enumerate().filter_map(reply).collect();
         limit_replies(&mut replies, &writes);

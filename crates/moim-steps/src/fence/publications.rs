@@ -19,9 +19,8 @@ const SENT_MS: u64 = 250;
 const WITHHELD: u8 = 0xff;
 
 /// Changes an encoded outcome so that a retry gets a timeout. From level 7 on, a takeover still publishes its messages.
-pub(crate) fn withhold(outcome: &[u8], state: &NodeState) -> Bytes {
-    let keeps_messages = state.feature_level() >= FeatureLevel::SEVEN;
-    if keeps_messages { [&[WITHHELD], outcome].concat().into() } else { Bytes::new() }
+pub(crate) fn withhold(outcome: &[u8], level: FeatureLevel) -> Bytes {
+    if level >= FeatureLevel::SEVEN { [&[WITHHELD], outcome].concat().into() } else { Bytes::new() }
 }
 
 /// The positions of a group's last stored entries in the node's memory. A leader may send its next entry just before the
@@ -121,7 +120,7 @@ mod tests {
             let begun = Hlc::from_millis(state.now.wall_ms - age_ms);
             let mut outcome = encode_outcome(&outcome);
             if number == 3 {
-                outcome = withhold(&outcome, &state);
+                outcome = withhold(&outcome, FeatureLevel::SEVEN);
                 assert!(decode_outcome(outcome.clone()).is_err(), "a retry could get the outcome");
             }
             let entry = Entry::new(begun, &[], &vec![(id, outcome)]);
