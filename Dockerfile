@@ -15,14 +15,14 @@ COPY . .
 # The commit that `moim --version` shows. The build has no .git directory.
 ARG SOURCE_COMMIT
 RUN CARGO_PROFILE_DIST_STRIP=debuginfo cargo build --profile dist --locked -p moim
-# Collect the root certificates, the licence notices and the directory for the data. An empty base also needs the libraries.
+# Collect the root certificates, the licence notices and the directory for the data. An empty base also needs the libraries and their index.
 ARG BASE_IMAGE
 RUN mkdir -p /files/etc/ssl/certs /files/usr/share/doc/moim /volume/data \
     && scripts/licence-notices >/files/usr/share/doc/moim/LICENSES \
     && cp /etc/ssl/certs/ca-certificates.crt /files/etc/ssl/certs/ \
     && if [ "$BASE_IMAGE" = scratch ]; then \
          ldd target/dist/moim >/tmp/libraries || exit; \
-         for word in $(cat /tmp/libraries); do \
+         for word in /etc/ld.so.cache $(cat /tmp/libraries); do \
            case $word in /*) cp --parents --dereference "$word" /files || exit ;; esac; \
          done; \
        fi

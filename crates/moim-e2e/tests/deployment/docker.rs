@@ -45,7 +45,7 @@ const BUILD_FILES: &str = r#"
     cp /etc/ssl/certs/ca-certificates.crt base/etc/ssl/certs/
     install cargo base/bin/
     cp -L bin/moim base/prebuilt
-    cp -L --parents $(ldd base/bin/* base/prebuilt 2>/dev/null | grep -o '[[:space:]]/[^ ]*' | sort -u) base/"#;
+    cp -L --parents /etc/ld.so.cache $(ldd base/bin/* base/prebuilt 2>/dev/null | grep -o '[[:space:]]/[^ ]*' | sort -u) base/"#;
 
 #[test]
 #[ignore = "release"]
