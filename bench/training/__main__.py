@@ -102,7 +102,7 @@ def tools(cluster: Cluster) -> None:
     cluster.tool("backup create --to backup --verify")
     cluster.tool("backup restore --from backup -n 0 --into restored")
     for suffix in ("jsonl", "rdb", "csv", "parquet"):
-        cluster.tool(f"export --prefix strings: --to keys.{suffix}")
+        cluster.tool(f"export -n 0 --prefix strings: --to keys.{suffix}")
     cluster.tool("import --from keys.jsonl -n 3 --state-dir .")
     cluster.tool("import --from keys.rdb -n 4 --state-dir .")
     cluster.tool("repair")
