@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use moim_node::Node;
-use moim_protocol::api::DiskRoom;
+use moim_protocol::api::{DiskRoom, Failure, NotReady, Outcome};
 
 use super::World;
 use super::clients::namespace;
@@ -51,6 +51,12 @@ impl World {
     pub(super) fn may_reject_held(&self, (node, start_us): (usize, u64)) -> bool {
         self.plan.has_unequal_clocks()
             && self.servers[node].time_moved_us.is_some_and(|it| it >= start_us)
+    }
+
+    /// Whether this outcome is such a rejection.
+    pub(super) fn is_held_write(&self, start: (usize, u64), outcome: &Outcome) -> bool {
+        matches!(outcome, Outcome::Failed(Failure::NotReady(NotReady::ClockCorrected)))
+            && self.may_reject_held(start)
     }
 
     /// Whether a request has met siblings or a limit. Only a tight run has queues that its clients

@@ -63,7 +63,8 @@ impl Act<'_> {
     }
 
     fn check_calm(&self) -> Verdict {
-        let mut requests = self.rounds.iter().flat_map(|round| &round.requests);
+        let requests = self.rounds.iter().flat_map(|round| &round.requests);
+        let mut requests = requests.filter(|it| !self.held_us.contains(&it.start_us));
         let is_calm = self.world.plan.profile == Profile::Calm;
         requests.find(|request| is_calm && request.reply().is_none()).map_or(Ok(()), |failed| {
             Err((Property::RequestsSucceed, format!("without faults, {failed}")))

@@ -81,6 +81,8 @@ pub(crate) struct Act<'world> {
     acknowledged: BTreeMap<usize, BTreeSet<Written>>,
     /// The lowest and the highest offset from true time that any clock has had, in milliseconds.
     offsets_ms: (i64, i64),
+    /// The start times of the writes that a node has held, and then rejected because its time has jumped.
+    held_us: BTreeSet<u64>,
 }
 
 impl<'world> Act<'world> {
@@ -101,6 +103,7 @@ impl<'world> Act<'world> {
             values: 0,
             acknowledged: BTreeMap::new(),
             offsets_ms: (0, 0),
+            held_us: BTreeSet::new(),
             random,
         }
     }
@@ -168,6 +171,10 @@ impl<'world> Act<'world> {
     /// Takes the outcome of a request that has ended. The outcome is missing if the client has given up.
     fn take_outcome(&mut self, sent: Sent) -> Option<Ended> {
         let outcome = self.world.looked.remove(&sent.look);
+        if outcome.as_ref().is_some_and(|it| self.world.is_held_write((sent.node, sent.at_us), it))
+        {
+            self.held_us.insert(sent.at_us);
+        }
         let server = &self.world.servers[sent.node];
         let has_crashed = !server.is_up() || server.starts != sent.start;
         let has_ended =

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use moim_core::quorum::Level;
 use moim_protocol::Request;
-use moim_protocol::api::{Action, Failure, NotReady, Outcome};
+use moim_protocol::api::{Action, Outcome};
 
 use super::{AcrossAct, Event, FencedAct, World};
 use crate::check::Property;
@@ -183,9 +183,7 @@ impl World {
     /// need the long link. `docs/guarantees.md` says: "With `r` and `w` at `LOCAL_QUORUM`, keys that
     /// one data centre writes at a time behave there like one Redis."
     pub(super) fn may_fail(&self, look: u64, start: (usize, u64), outcome: &Outcome) -> bool {
-        let is_corrected =
-            matches!(outcome, Outcome::Failed(Failure::NotReady(NotReady::ClockCorrected)));
-        self.regional.distant.contains(&look) || (is_corrected && self.may_reject_held(start))
+        self.regional.distant.contains(&look) || self.is_held_write(start, outcome)
     }
 
     /// Heals all faults, and waits until all regions have the same data and no work is left.
