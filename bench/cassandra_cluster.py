@@ -10,6 +10,7 @@ detection keep their defaults. JMX is off. Fixed tokens let all nodes start at o
 """
 import json
 import os
+import platform
 import shutil
 import socket
 import struct
@@ -24,6 +25,8 @@ from processes import Processes, Trouble, tail
 from servers import Server
 
 VERSION = "5.0.9"
+# Cassandra 5.0 runs on no later version of Java, so it uses Debian's Java 17 instead of the one on the PATH.
+JAVA = f"/usr/lib/jvm/java-17-openjdk-{'arm64' if platform.machine() == 'aarch64' else 'amd64'}/bin/java"
 # `start` creates this keyspace, with three copies.
 KEYSPACE = "bench"
 DATA_CENTRE = "datacenter1"
@@ -77,7 +80,6 @@ CONSISTENCY_ALL = 5
 
 def install() -> list[str]:
     """Returns the server's jars."""
-    maven.check_java()
     return maven.provide_jars("cassandra", [f"org.apache.cassandra:cassandra-all:{VERSION}"],
                               f"org.apache.cassandra:cassandra-parent:{VERSION}")
 
@@ -106,7 +108,7 @@ class Cassandra(Server):
     Change `settings`, `heap_mib` and `jvm_flags` before the start.
     """
 
-    programs: ClassVar = maven.PROGRAMS
+    programs: ClassVar = {**maven.PROGRAMS, JAVA: "openjdk-17-jre-headless"}
     copies = 3
 
     def __init__(self, key: str, label: str, hosts: Sequence[str] = LOOPBACK,
@@ -148,7 +150,7 @@ class Cassandra(Server):
         joining = ([f"-Dcassandra.replace_address_first_boot={host}", f"-Dcassandra.ring_delay_ms={REPLACE_DELAY_MS}"]
                    if replaces else ["-Dcassandra.allow_unsafe_join=true"])
         agent = next(jar for jar in self.jars if os.path.basename(jar).startswith("jamm-"))
-        command = [*self.prefixes[node], "java", f"-Xms{self.heap_mib}m", f"-Xmx{self.heap_mib}m", f"-javaagent:{agent}",
+        command = [*self.prefixes[node], JAVA, f"-Xms{self.heap_mib}m", f"-Xmx{self.heap_mib}m", f"-javaagent:{agent}",
                    *self.jvm_flags, *joining, f"-Dcassandra.config={configuration.as_uri()}",
                    f"-Dcassandra.storagedir={directory}", f"-Djava.io.tmpdir={self.directory}",
                    f"-Dlogback.configurationFile={self.directory}/logback.xml",

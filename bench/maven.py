@@ -1,7 +1,6 @@
 """Installs Java libraries from Maven Central below the build directory, and compiles programs against them."""
 import hashlib
 import os
-import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -9,9 +8,7 @@ from pathlib import Path
 from installers import DIRECTORY, run
 from processes import Trouble
 
-# Cassandra 5.0 runs on no later version of Java.
-JAVA_VERSION = 17
-PROGRAMS = {"javac": f"openjdk-{JAVA_VERSION}-jdk-headless", "mvn": "maven"}
+PROGRAMS = {"javac": "default-jdk-headless", "mvn": "maven"}
 COPY_GOAL = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
 DEPENDENCY = "<dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>"
 PROJECT = """<project><modelVersion>4.0.0</modelVersion>{parent}
@@ -23,12 +20,6 @@ PARENT = "<parent><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</v
 
 def digest(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:8]
-
-
-def check_java() -> None:
-    output = subprocess.run(["java", "-version"], capture_output=True, text=True, check=False).stderr
-    if not re.search(rf'version "{JAVA_VERSION}\b', output):
-        raise Trouble(f"Cassandra needs Java {JAVA_VERSION}. Put that version first on the PATH. Found: {output}")
 
 
 def provide_jars(name: str, artifacts: list[str], parent: str | None = None) -> list[str]:
