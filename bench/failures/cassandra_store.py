@@ -1,5 +1,6 @@
 """Cassandra with three copies at QUORUM, with Apache's Python driver."""
 import importlib
+from pathlib import Path
 from typing import Any
 
 import cassandra_cluster
@@ -80,6 +81,9 @@ class Cassandra(Store):
     def install() -> list[str]:
         provide(cassandra_cluster.Cassandra.programs)
         cassandra_cluster.install()
+        # The driver has no wheel for Python 3.15, and its event loop is libev.
+        if not Path("/usr/include/ev.h").exists():
+            provide({"ev.h": "libev-dev"})
         provide_python_package(f"cassandra-driver=={DRIVER_VERSION}")
         return [f"Cassandra {cassandra_cluster.VERSION}", f"cassandra-driver {DRIVER_VERSION}"]
 
