@@ -140,7 +140,7 @@ class Cassandra(Server):
         settings = {
             **self.settings, "listen_address": host, "rpc_address": host, "storage_port": self.peer_port,
             "native_transport_port": self.port, "auto_bootstrap": replaces,
-            "initial_token": str(node * 2**64 // len(self.hosts) - 2**62),
+            "initial_token": str(node * 2**64 // len(self.hosts) - 2**63 + 1),
             "seed_provider": [{"class_name": "org.apache.cassandra.locator.SimpleSeedProvider",
                                "parameters": [{"seeds": seeds}]}],
         }
