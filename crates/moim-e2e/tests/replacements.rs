@@ -456,6 +456,25 @@ fn a_client_that_leaves_a_slow_swap_does_not_hold_up_the_others() -> Result<()> 
     Ok(())
 }
 
+/// The flush has listed its keys. If it ran after later writes, it would delete only some of them.
+#[test]
+#[ignore = "long"]
+fn a_flush_keeps_its_hold_if_its_client_leaves_during_the_write() -> Result<()> {
+    let cluster = Cluster::start_with(3, Server::long_timeouts)?;
+    cluster.await_all_up(&[1, 2, 3])?;
+    check(&mut cluster.redis(1)?, "SET old 1", "OK")?;
+    (1..=3).try_for_each(|server| cluster.slow_disk(server, "commit=8s"))?;
+    let mut client = cluster.redis(1)?;
+    client.send(&command(&["FLUSHDB"]))?;
+    thread::sleep(Duration::from_secs(2));
+    drop(client);
+    thread::sleep(Duration::from_secs(1));
+    let began = Instant::now();
+    let reply = cluster.call(2, &["GET", "other"]);
+    ensure!(began.elapsed() > Duration::from_secs(3), "GET has passed the hold: {reply:?}");
+    Ok(())
+}
+
 #[test]
 #[ignore = "long"]
 fn flushall_empties_sixteen_databases_beside_a_slow_disk() -> Result<()> {

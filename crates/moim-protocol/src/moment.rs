@@ -79,8 +79,9 @@ impl Step {
     }
 
     /// Whether the step runs even if its client has left. These steps finish a switch or end a hold, which other clients wait for.
+    /// A release does not run, because that client's write ends before its deadline and may still take effect.
     pub fn outlives_client(&self) -> bool {
-        matches!(self, Self::Hold { .. } | Self::Release | Self::End)
+        matches!(self, Self::Hold { .. } | Self::End)
     }
 }
 

@@ -65,6 +65,8 @@ pub struct Moment {
     /// The changed keys that have not been read again.
     changed: BTreeSet<Bytes>,
     is_holding: bool,
+    /// Whether the hold was reserved for a write, and no member has answered a release since.
+    is_reserved: bool,
     /// A hold reads the keys that expire within this many milliseconds.
     ahead_ms: u32,
     /// The keys with an expiry that the hold has read, each with its deadline.
@@ -98,7 +100,8 @@ impl Asker {
 
 impl Drop for Moment {
     fn drop(&mut self) {
-        self.asker.tell_all(&Step::End);
+        // An end would also cancel the reservation for a client that has left.
+        self.asker.tell_all(&if self.is_reserved { Step::Release } else { Step::End });
     }
 }
 
@@ -140,8 +143,9 @@ impl Moment {
                 asker.tell_all(&asker.reserved_ms.get().map_or(Step::Keep, Step::Reserve));
             }
         }));
-        let (changed, deadlines) = Default::default();
-        let mut this = Self { asker, members, changed, is_holding: false, ahead_ms: 0, deadlines };
+        let (changed, is_holding, is_reserved, ahead_ms, deadlines) = Default::default();
+        let mut this =
+            Self { asker, members, changed, is_holding, is_reserved, ahead_ms, deadlines };
         let step = Step::Begin(walk.template.namespace, Bytes::copy_from_slice(prefix));
         this.ask(&|_| step.clone()).await?;
         Ok(Some(this))
@@ -201,6 +205,7 @@ impl Moment {
         let (members, deadline) = (self.members.len(), node.deadline(usual_ms.into()));
         self.asker.reserved_ms.set(Some(lasts_ms));
         self.ask(&|_| Step::Reserve(lasts_ms)).await?;
+        self.is_reserved = true;
         let is_reserved = self.members.len() == members && Some(node.uptime()) < deadline;
         if !is_reserved {
             self.release().await;
@@ -303,7 +308,10 @@ impl Moment {
             return true;
         }
         self.asker.reserved_ms.set(None);
-        self.ask_once(&Step::Release).await.into_iter().all(|it| answer_of(it) != Answer::Lost)
+        let answers: Vec<_> =
+            self.ask_once(&Step::Release).await.into_iter().map(answer_of).collect();
+        self.is_reserved &= answers.iter().all(|it| *it == Answer::Down);
+        !answers.contains(&Answer::Lost)
     }
 
     /// Reads the changed keys again. Returns whether the listings are exact.
