@@ -5,7 +5,8 @@
     make bench ARGS="--sessions --refit"           the disk writes, and new prices for the planner: eight minutes
 
 The check asks the planner of the measured program, and fails if it errs by more than 30 %. After --refit, run
-`make reference` and then the check. The CPU prices are those of one machine, so a faster or slower one needs a refit.
+`make reference` and then the check. That corrects the disk writes. The level of the CPU time comes from the simulator,
+which docs/internals/large-clusters.md describes.
 """
 import argparse
 import dataclasses
@@ -161,4 +162,4 @@ def main(arguments: list[str]) -> None:
         table, error = check_table(runs, [planned(options.planner or options.binary, run) for run in runs])
         publish("planner", table)
         if error > ERROR_MAX:
-            raise Trouble(f"the planner errs by {error:.0%}, and the limit is {ERROR_MAX:.0%}; refit it with --refit")
+            raise Trouble(f"the planner errs by {error:.0%}, and the limit is {ERROR_MAX:.0%}; --help says how to correct it")
