@@ -39,6 +39,9 @@ pub(crate) fn inject(
         cluster.await_all_up(&ALL)?;
         await_progress()?;
     }
+    // A restart empties a server's list of changes, so the watchers need server 1 to have all of them.
+    wait_until("server 1 has caught up", || Ok(cluster.metric(1, "moim_groups_behind")? < 1.0))?;
+    await_progress()?;
     cluster.kill(&[2, 3])?;
     thread::sleep(FAULT_DURATION);
     cluster.restart(&[2, 3])?;
