@@ -15,6 +15,7 @@ use super::outcome;
 use crate::api::{Action, Outcome, Request};
 use crate::consensus::{Answer, Reply, RequestKey, Route, Submission};
 use crate::consistent::{Change, ChangeKind, Changes, Operation, Precondition, Watch};
+use crate::membership::FeatureLevel;
 
 enums! {
     Operation {
@@ -158,4 +159,17 @@ pub fn encode_outcome(it: &Outcome) -> Bytes {
 /// Decodes the output of [`encode_outcome`].
 pub fn decode_outcome(encoded: Bytes) -> Result<Outcome, DecodeError> {
     outcome::take(&mut Reader::new(encoded))
+}
+
+/// This first byte marks an outcome that no retry may get. No outcome begins with it.
+const WITHHELD: u8 = 0xff;
+
+/// Changes an encoded outcome so that a retry gets a timeout. From level 7 on, a takeover still publishes its messages.
+pub fn withhold(outcome: &[u8], level: FeatureLevel) -> Bytes {
+    if level >= FeatureLevel::SEVEN { [&[WITHHELD], outcome].concat().into() } else { Bytes::new() }
+}
+
+/// Like [`decode_outcome`], but also decodes the output of [`withhold`].
+pub fn decode_any_outcome(encoded: &Bytes) -> Result<Outcome, DecodeError> {
+    decode_outcome(encoded.slice(usize::from(encoded.starts_with(&[WITHHELD]))..))
 }

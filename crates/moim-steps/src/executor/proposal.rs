@@ -9,7 +9,7 @@ use moim_core::quorum::Level;
 use moim_protocol::message::fence::{Check, FenceMessage, Replies, StepWrite};
 use moim_protocol::route::Voting;
 use moim_protocol::wire::FRAME_BYTES_MAX;
-use moim_protocol::wire::submission::encode_outcome;
+use moim_protocol::wire::submission::{encode_outcome, withhold};
 use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::AdmittedRequest;
 use moim_state::fence_tasks::{FenceTask, Proposal};
@@ -21,7 +21,6 @@ use super::queues::Queues;
 use super::ranks::ranks_at_creation;
 use super::step::{Step, StepKey};
 use super::waiter::Waiter;
-use crate::fence::publications::withhold;
 
 /// An entry does not keep an outcome that would make it larger than this many bytes. A retry of that request gets a timeout.
 const ENTRY_BYTES_MAX: usize = FRAME_BYTES_MAX - (8 << 20);

@@ -62,7 +62,7 @@ mod other_regions;
 mod overlaps;
 mod ownership;
 mod parts;
-pub(crate) mod publications;
+mod publications;
 mod read_latches;
 mod recall;
 mod recovery;

@@ -4,9 +4,8 @@
 //! before the new leader's first step. Receivers recognise a duplicate by its ticket.
 
 use bytes::Bytes;
-use moim_protocol::membership::FeatureLevel;
 use moim_protocol::message::fence::Entry;
-use moim_protocol::wire::submission::decode_outcome;
+use moim_protocol::wire::submission::decode_any_outcome;
 use moim_state::node_state::NodeState;
 
 use super::Context;
@@ -14,14 +13,6 @@ use super::group::FencedGroup;
 
 /// A leader that is heard this many milliseconds after an entry was stored has sent that entry's messages.
 const SENT_MS: u64 = 250;
-
-/// This first byte marks an outcome that no retry may get. No outcome begins with it.
-const WITHHELD: u8 = 0xff;
-
-/// Changes an encoded outcome so that a retry gets a timeout. From level 7 on, a takeover still publishes its messages.
-pub(crate) fn withhold(outcome: &[u8], level: FeatureLevel) -> Bytes {
-    if level >= FeatureLevel::SEVEN { [&[WITHHELD], outcome].concat().into() } else { Bytes::new() }
-}
 
 /// The positions of a group's last stored entries in the node's memory. A leader may send its next entry just before the
 /// messages of the last one, so there are two.
@@ -41,8 +32,7 @@ fn is_of_this_run(entry: &Entry, state: &NodeState) -> bool {
 
 fn publish(replies: &Bytes, state: &mut NodeState) {
     for (_, reply) in Entry::decode_replies(replies.clone()) {
-        let reply = reply.slice(usize::from(reply.starts_with(&[WITHHELD]))..);
-        if let Ok(mut outcome) = decode_outcome(reply) {
+        if let Ok(mut outcome) = decode_any_outcome(&reply) {
             state.publish_ticketed(&mut outcome);
         }
     }
@@ -80,10 +70,11 @@ mod tests {
     use moim_core::{NamespaceId, NodeId};
     use moim_protocol::api::Outcome;
     use moim_protocol::consensus::{Ballot, RequestKey};
+    use moim_protocol::membership::FeatureLevel;
     use moim_protocol::message::fence::{GroupMessage, RoundId};
     use moim_protocol::pubsub::{Item, MessageTicket, Publication};
     use moim_protocol::scope::GroupId;
-    use moim_protocol::wire::submission::encode_outcome;
+    use moim_protocol::wire::submission::{decode_outcome, encode_outcome, withhold};
     use moim_state::fence_tasks::VoteRef;
     use moim_state::node_state::NOTHING;
 
