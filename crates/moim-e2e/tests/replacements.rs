@@ -469,9 +469,10 @@ fn a_flush_keeps_its_hold_if_its_client_leaves_during_the_write() -> Result<()> 
     thread::sleep(Duration::from_secs(2));
     drop(client);
     thread::sleep(Duration::from_secs(1));
-    let began = Instant::now();
-    let reply = cluster.call(2, &["GET", "other"]);
-    ensure!(began.elapsed() > Duration::from_secs(3), "GET has passed the hold: {reply:?}");
+    let mut other = cluster.redis(2)?;
+    let get = thread::spawn(move || other.call(&["GET", "other"]));
+    thread::sleep(Duration::from_secs(3));
+    ensure!(!get.is_finished(), "GET has passed the hold: {:?}", get.join());
     Ok(())
 }
 
