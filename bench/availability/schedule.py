@@ -94,7 +94,8 @@ class Schedule:
             auditor.fill(users.idle + users.listed)
             application = Application(cluster, self.libraries, users, ledger, self.options.rate)
             stack.callback(application.abort)
-            time.sleep(QUIET_SHARE_MIN * self.options.seconds)
+            # The clients open their connections, and the servers compact the stored sessions.
+            time.sleep(self.options.seconds)
             for name, server in remaining:
                 host = cluster.members[server % len(cluster.members)]
                 fault_s = self.options.outage_seconds if name == LONG_OUTAGE else self.options.fault_seconds
