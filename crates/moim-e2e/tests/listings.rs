@@ -119,6 +119,27 @@ fn a_hundred_clients_list_at_once() -> Result<()> {
 }
 
 #[test]
+fn a_stopping_server_finishes_the_listing_that_it_has_begun() -> Result<()> {
+    let cluster = Cluster::with_shards(1, 2)?;
+    cluster.configure_all(|server| {
+        server.long_timeouts();
+        server.set("node.stop_notice_ms", 0);
+        server.set("node.stop_linger_ms", 0);
+        server.set("node.stop_timeout_ms", 60_000);
+    });
+    cluster.start_founders()?;
+    fill(&cluster, 40_000)?;
+    let mut client = cluster.redis(1)?;
+    // The first reply shows that the server has read both commands.
+    client.send(b"PING\r\nKEYS key:39999*\r\n")?;
+    client.receive()?;
+    cluster.stop(1)?;
+    let reply = client.receive()?;
+    ensure!(reply == Reply::Array(vec![Reply::from("key:39999")]), "{reply}");
+    Ok(())
+}
+
+#[test]
 #[ignore = "long"]
 fn a_scan_returns_each_key_once_through_a_join_and_a_kill() -> Result<()> {
     let cluster = Cluster::start_with(3, Server::long_timeouts)?;

@@ -295,6 +295,11 @@ impl RedisServer {
         self.stopping.get() == Stopping::EndAfterReplies
     }
 
+    /// Whether any connection has a running command.
+    pub fn has_running(&self) -> bool {
+        self.connections.borrow().values().any(|it| it.flow.borrow().unanswered() > 0)
+    }
+
     /// Whether any connection has unsent replies.
     pub fn has_unsent(&self) -> bool {
         let connections = self.connections.borrow();

@@ -27,7 +27,7 @@ use moim_runtime::net::{Admission, ConnectionLimit, Listener, Protocol};
 use moim_runtime::shards::{ON_THEIR_WAY_MAX, Shard, ShardHandle, ShardTask};
 use socket2::SockRef;
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{JoinHandle, spawn_local};
 
 use super::error::ServerError;
@@ -67,6 +67,8 @@ pub(super) struct Clients {
     /// The HTTP server's task. It ends when its last connection has closed or timed out.
     serving_http: JoinHandle<()>,
     http: Option<TcpListener>,
+    /// Keeps the server's other nodes running while these clients can run commands.
+    serving: Option<watch::Receiver<()>>,
 }
 
 /// Receives the work that the first node hands over.
@@ -156,7 +158,8 @@ impl Clients {
             context,
             Box::pin(async move { closed.notified().await }),
         ));
-        Ok(Self { listeners, limit, shard, server, close_http, serving_http, http })
+        let serving = Some(session.stopping.serve());
+        Ok(Self { listeners, limit, shard, server, close_http, serving_http, http, serving })
     }
 
     /// Disconnects clients without failing any command. The server accepts no new clients, and
@@ -177,6 +180,16 @@ impl Clients {
         self.close_http();
         // If the task has died, there is nothing to wait for.
         drop((&mut self.serving_http).await);
+    }
+
+    /// Waits until no command runs, or until `patience` has passed. Returns the rest of that time.
+    pub(super) async fn finish_commands(&mut self, patience: Duration) -> Duration {
+        let begun = Instant::now();
+        while self.server.has_running() && begun.elapsed() < patience {
+            tokio::time::sleep(LOOK).await;
+        }
+        self.serving = None;
+        patience.saturating_sub(begun.elapsed())
     }
 
     /// Waits until the last replies to Redis clients are sent, or until `patience` has passed.

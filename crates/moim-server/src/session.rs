@@ -101,7 +101,7 @@ pub(super) struct NodeSession {
     pub(super) is_former_member: bool,
     room: Arc<Room>,
     pub(super) shard: Shard,
-    stopping: Stopping,
+    pub(super) stopping: Stopping,
 }
 
 /// Serves until `stop` is ready, the node's loop dies, or the engine is so damaged that it must be replaced.
@@ -612,10 +612,13 @@ impl NodeSession {
         }
     }
 
-    /// Waits for the running requests, up to a deadline.
-    async fn finish(&self, clients: &Clients) {
+    /// Waits for the running commands and requests, up to a deadline.
+    async fn finish(&self, clients: &mut Clients) {
+        let timeout = Duration::from_millis(self.config.node.stop_timeout_ms.into());
+        // A command such as `KEYS` sends several requests to all nodes, and a stopping node would reject the later ones.
+        let patience = clients.finish_commands(timeout).await;
+        self.stopping.served().await;
         self.handle.input(Input::Stop);
-        let patience = Duration::from_millis(self.config.node.stop_timeout_ms.into());
         let begun = Instant::now();
         // The node must have taken the stop before having nothing to do means anything.
         sleep(LOOK).await;

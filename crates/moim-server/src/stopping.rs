@@ -21,12 +21,24 @@ pub enum Stop {
 #[derive(Clone, Debug)]
 pub(super) struct Stopping {
     signal: Arc<watch::Sender<Option<Stop>>>,
+    /// It has a receiver for each node whose clients can still run commands.
+    serving: watch::Sender<()>,
     pub(super) notice: StopNotice,
 }
 
 impl Stopping {
     pub(super) fn new(notice: StopNotice) -> Self {
-        Self { signal: Arc::new(watch::channel(None).0), notice }
+        Self { signal: Arc::new(watch::channel(None).0), serving: watch::channel(()).0, notice }
+    }
+
+    /// Counts a node as serving clients, until the result is dropped.
+    pub(super) fn serve(&self) -> watch::Receiver<()> {
+        self.serving.subscribe()
+    }
+
+    /// Waits until no node serves clients.
+    pub(super) async fn served(&self) {
+        self.serving.closed().await;
     }
 
     /// Tells all nodes to stop without further notice. Only the first call has an effect.
