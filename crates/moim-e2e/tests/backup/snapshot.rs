@@ -83,9 +83,10 @@ fn audit(target: &Cluster) -> Result<()> {
             "{bank}: {totals:?}"
         );
         order.push(ask(&format!("GET {key}"))?);
+        call(&mut connection, "FLUSHDB")?;
     }
     ensure!((0..=1).contains(&(order[0] - order[1])), "cause and effect are {order:?}");
-    target.call(1, &["FLUSHALL"]).map(drop)
+    Ok(())
 }
 
 fn with_consistent_bank(server: &mut Server) {
