@@ -10,7 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use moim_commands::KeyOrder;
 use moim_core::ring::Partition;
-use moim_protocol::api::{Action, Failure};
+use moim_protocol::api::{Action, Failure, NotReady};
 use moim_protocol::keyspace::key_hash;
 use moim_protocol::listing::{KeyRange, KeysPage, PAGE_KEYS_MAX, PAGE_KEYS_MIN, PagePosition};
 use moim_protocol::{Outcome, Request};
@@ -153,7 +153,13 @@ impl Pager {
 
     /// Sends the requests for the first open partitions.
     async fn read(&mut self, limit: usize) -> Result<(), Failure> {
-        let spans_partitions = !self.node.is_consistent(self.template.namespace);
+        let namespace = self.template.namespace;
+        // The counts below do not fail during a restore, and can leave no request to send.
+        if self.node.record(|it| it.is_some_and(|it| it.backups.restores.contains_key(&namespace)))
+        {
+            return Err(Failure::NotReady(NotReady::Restoring));
+        }
+        let spans_partitions = !self.node.is_consistent(namespace);
         let mut width = if self.ahead.is_empty() { self.width_for(limit) } else { 1 };
         let mut limit = limit;
         // An owner reads from disk for each partition, even if only other namespaces have keys there.
