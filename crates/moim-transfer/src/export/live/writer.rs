@@ -237,7 +237,9 @@ impl<'a> Writer<'a> {
     }
 
     fn push(&mut self, database: u8, key: &[u8], value: Option<(Bytes, u64)>) -> Result<()> {
+        // A new key is written without `REPLACE`, so a batch must not have it twice.
         if database != self.database
+            || self.batch.iter().any(|it| it.0 == key)
             || self.batch.len() >= BATCH_KEYS_MAX
             || self.batch_bytes >= BATCH_BYTES
         {
