@@ -76,14 +76,12 @@ fn the_doctor_reports_servers_that_hang_are_cut_off_or_are_dead() -> Result<()> 
     cluster.resume(2)?;
     cluster.await_all_up(&[1, 2, 3])?;
 
-    // The doctor asks the server that is cut off, and still blames that one.
+    // Without TLS, the doctor sends the password only to the members that the first server reaches.
     cluster.cut(1)?;
-    await_findings(
-        &cluster,
-        &[],
-        1,
-        &["warning address 1", "critical not-ready 1", "warning copies"],
-    )?;
+    let unchecked =
+        ["warning address 2", "warning address 3", "critical not-ready 1", "critical copies"];
+    await_findings(&cluster, &[], 1, &unchecked)?;
+    await_findings(&cluster, &["--addr", &second], 1, &["warning address 1", "warning copies"])?;
     cluster.heal()?;
     cluster.await_all_up(&[1, 2, 3])?;
 

@@ -153,7 +153,11 @@ fn no_cache_stays_stale_after_races_a_split_a_pause_or_a_kill() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn an_invalidation_waits_for_a_reply_that_is_queued_behind_a_slow_command() -> Result<()> {
-    let cluster = Cluster::start_with(3, moim_e2e::Server::long_timeouts)?;
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        // With the full order, the read would take effect after the slow command.
+        server.set("node.pipeline_order", "slot");
+    })?;
     let mut client =
         Client::open(cluster.addresses(1).redis, "MOIM.LEVEL WRITE ALL; CLIENT TRACKING ON")?;
     cluster.pause(3)?;

@@ -22,7 +22,7 @@ fn an_export_maps_a_named_namespace_to_an_empty_database() -> Result<()> {
         ensure!(stderr.contains(cause), "{map}: {stderr}");
     }
     export("--database jobs=1")?.successful()?;
-    cluster.call(1, &["FLUSHALL"])?;
+    cluster.call(1, &["FLUSHDB"])?;
     moim(&cluster, "import --from a.rdb")?.successful()?;
     ensure!(moim(&cluster, "get -n 1 k")?.successful()?.stdout.contains("job"));
     ensure!(moim(&cluster, "get k")?.successful()?.stdout.contains("zero"));

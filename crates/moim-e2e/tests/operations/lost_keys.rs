@@ -49,11 +49,10 @@ fn a_restore_of_the_missing_keys_keeps_newer_values() -> Result<()> {
         }
     }
     moim(&cluster, CREATE)?.successful()?;
-    call("SELECT 0")?;
-    call("FLUSHALL")?;
     let newer = ["newer", "newer:hash", "newer:list", "newer:bits"];
     for namespace in ["0", "jobs", "carts"] {
         call(&format!("SELECT {namespace}"))?;
+        call("FLUSHDB")?;
         for key in newer {
             call(&format!("SET {key} new"))?;
         }
