@@ -2,7 +2,8 @@
 
 const assert = require("node:assert/strict");
 const { once } = require("node:events");
-const { RedisStore } = require("connect-redis");
+// This package exports itself only to `import`, which ignores NODE_PATH.
+const { RedisStore } = require(`${process.env.NODE_PATH}/connect-redis/dist/connect-redis.js`);
 const express = require("express");
 const session = require("express-session");
 const { createClient } = require("redis");
