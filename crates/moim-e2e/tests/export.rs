@@ -253,9 +253,14 @@ fn an_export_has_the_writes_that_only_fallbacks_hold_or_says_that_it_may_not() -
     for server in cluster.founders() {
         let mut connection = cluster.redis(server)?;
         connection.expect(&["SELECT", "1"])?;
-        for command in
-            [&["GET", "k"][..], &["SET", "k", "v"], &["HSET", "k", "f", "v"], &["SCAN", "0"]]
-        {
+        for command in [
+            &["GET", "k"][..],
+            &["SET", "k", "v"],
+            &["HSET", "k", "f", "v"],
+            &["SCAN", "0"],
+            &["KEYS", "*"],
+            &["DBSIZE"],
+        ] {
             let reply = connection.call(command)?;
             ensure!(reply.error_code() == Some("LOADING"), "{command:?} returned {reply}");
         }

@@ -79,7 +79,10 @@ impl Walk {
     pub(crate) async fn take_counted(&mut self) -> u64 {
         let namespace = self.template.namespace;
         let siblings = |policy: &Namespace| policy.conflict == Conflict::Siblings;
-        if self.router.node.namespaces(|all| all.get(namespace).is_none_or(siblings)) {
+        let node = &self.router.node;
+        if node.namespaces(|all| all.get(namespace).is_none_or(siblings))
+            || is_restoring(node, namespace)
+        {
             return 0;
         }
         let counts = self.counts_for_size().await;
@@ -139,6 +142,11 @@ pub(super) async fn current(
         .await
         .pop()
         .flatten()
+}
+
+/// Whether a backup is being restored into a namespace. Its counts still answer then, but clients must not see them.
+pub(super) fn is_restoring(node: &LocalNode, namespace: NamespaceId) -> bool {
+    node.record(|it| it.is_some_and(|it| it.backups.restores.contains_key(&namespace)))
 }
 
 /// In a consistent namespace only the leader is sure to have applied a write, so all owners must answer.

@@ -155,8 +155,7 @@ impl Pager {
     async fn read(&mut self, limit: usize) -> Result<(), Failure> {
         let namespace = self.template.namespace;
         // The counts below do not fail during a restore, and can leave no request to send.
-        if self.node.record(|it| it.is_some_and(|it| it.backups.restores.contains_key(&namespace)))
-        {
+        if counts::is_restoring(&self.node, namespace) {
             return Err(Failure::NotReady(NotReady::Restoring));
         }
         let spans_partitions = !self.node.is_consistent(namespace);
