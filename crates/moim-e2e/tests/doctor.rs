@@ -79,7 +79,7 @@ fn the_doctor_reports_servers_that_hang_are_cut_off_or_are_dead() -> Result<()> 
     // Without TLS, the doctor sends the password only to the members that the first server reaches.
     cluster.cut(1)?;
     let unchecked =
-        ["warning address 2", "warning address 3", "critical not-ready 1", "critical copies"];
+        ["warning address 2", "warning address 3", "critical not-ready 1", "warning copies"];
     await_findings(&cluster, &[], 1, &unchecked)?;
     await_findings(&cluster, &["--addr", &second], 1, &["warning address 1", "warning copies"])?;
     cluster.heal()?;

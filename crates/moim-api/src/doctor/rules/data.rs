@@ -10,7 +10,7 @@ use crate::duration::print_ms;
 
 use super::list;
 use super::machines::locals;
-use crate::doctor::survey::Survey;
+use crate::doctor::survey::{Silence, Survey};
 use crate::document::{Check, Finding};
 use crate::lag::{self, Lag};
 use crate::words::{self, describe_loss, namespaces_of};
@@ -35,6 +35,13 @@ pub(super) fn copies(survey: &Survey) -> Vec<Finding> {
 fn missing_copies(counts: &CopyCounts, has_refills: bool, survey: &Survey) -> Option<Finding> {
     let CopyCounts { partitions, without_copy, copies_possible, .. } = *counts;
     let scope = format!("of {partitions} partitions of {}", namespaces_of(&counts.namespaces));
+    let short: u32 = counts.by_copies.iter().take(copies_possible.into()).sum();
+    // Servers that were not sent the password are running, so their copies are probably live.
+    if survey.servers.iter().any(|it| matches!(it.answer, Err(Silence::PasswordWithheld))) {
+        let problem = format!("{short} {scope} have copies that the doctor could not check.");
+        let remedy = "Run `moim doctor --addr` with the address of another server.";
+        return (short > 0).then(|| Finding::warning(Check::Copies, problem, remedy));
+    }
     if without_copy > 0 && has_refills {
         return Some(Finding::critical(
             Check::Copies,
@@ -53,7 +60,6 @@ fn missing_copies(counts: &CopyCounts, has_refills: bool, survey: &Survey) -> Op
              removing them from the cluster gives these keys up.",
         ));
     }
-    let short: u32 = counts.by_copies.iter().take(copies_possible.into()).sum();
     let remedy = wait_for_copies(survey).unwrap_or(
         "Bring back the servers that are down, or remove those that are gone for good. Do not \
          stop another server until all copies are back.",

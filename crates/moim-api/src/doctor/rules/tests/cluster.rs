@@ -238,6 +238,7 @@ fn servers_that_were_not_sent_the_password_count_as_running() {
     survey.best.status.redundancy = vec![counts([0, 256, 0, 0])];
     let last = check(&survey).pop().unwrap();
     assert!(last.consequence && last.remedy.starts_with("Repair the network"), "{last:?}");
+    assert!(last.severity == Warning && last.problem.contains("could not check"), "{last:?}");
 }
 
 #[test]
