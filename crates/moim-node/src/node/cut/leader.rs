@@ -1,6 +1,7 @@
 //! The rounds and the attempts of the node that takes a cut.
 
 use moim_core::quorum::Level;
+use moim_core::ring::Copies;
 use moim_core::{NamespaceId, NodeId};
 use moim_protocol::api::{
     Action, Effect, Failure, Intent, Outcome, ReplicaError, Request, RequestId,
@@ -24,6 +25,9 @@ const FAR_GROWTH_MAX: u32 = 2;
 
 /// After this many late attempts the limit doubles with each one. A single machine that was late in all is then left out.
 const SHORT_ATTEMPTS: u32 = 3;
+
+/// If a write may be on that machine alone, it is left out only after this many, when it has missed the longest limit too.
+const PATIENT_ATTEMPTS: u32 = SHORT_ATTEMPTS + NEAR_GROWTH_MAX.ilog2() + 1;
 
 /// The most attempts, including those that another cut has prevented.
 const ATTEMPTS_MAX: u32 = 10;
@@ -54,6 +58,15 @@ fn all_members(state: &NodeState) -> Vec<NodeId> {
     [state.placement.other_members(), vec![state.own()]].concat()
 }
 
+/// Whether one machine can acknowledge a write of a namespace.
+fn has_single_copies(namespace: &Namespace) -> bool {
+    let copies = match &namespace.n {
+        Copies::Within(centres) if namespace.w.is_local() => centres.values().copied().min(),
+        all => Some(all.total()),
+    };
+    copies.is_some_and(|it| namespace.w.resolve(it) == 1)
+}
+
 fn reply(request: RequestId, outcome: Outcome, state: &mut NodeState) {
     state.effects.push(Effect::Reply(request, outcome));
 }
@@ -81,8 +94,10 @@ impl Taking {
 
     fn begin_attempt(&mut self, state: &mut NodeState) {
         let machine = |node| Some(state.record()?.member(node)?.member.machine);
+        let is_in_cut = |it: &&Namespace| self.only.map_or(!it.is_cache(), |id| id == it.origin());
+        let needs_all = state.placement.namespaces().all().filter(is_in_cut).any(has_single_copies);
         let is_left_out = |node: NodeId| {
-            self.late_attempts >= SHORT_ATTEMPTS
+            self.late_attempts >= if needs_all { PATIENT_ATTEMPTS } else { SHORT_ATTEMPTS }
                 && machine(node) != machine(state.own())
                 && self.always_late.contains(&node)
                 && self.always_late.iter().all(|&it| machine(it) == machine(node))
