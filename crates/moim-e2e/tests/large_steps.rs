@@ -131,7 +131,11 @@ fn writes_of_200_000_keys_or_elements_are_atomic_and_fail_no_other_client() -> R
 #[test]
 #[ignore = "long"]
 fn a_transaction_rebuilds_a_large_set_beside_a_reader() -> Result<()> {
-    let cluster = start(3)?;
+    // The reader waits for the whole step, which can outlast the default timeout on a busy machine.
+    let cluster = Cluster::start_with(3, |server| {
+        server.long_timeouts();
+        server.set("node.memory_bytes", 2_u64 << 30);
+    })?;
     let mut client = cluster.redis(1)?;
     client.expect(&["SADD", "blocked", "old"])?;
     let adds = (0..14).flat_map(|part| wide("SADD blocked", &format!("{part}:#"), 10_000));

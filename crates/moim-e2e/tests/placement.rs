@@ -111,10 +111,16 @@ fn two_data_centres_continue_apart_and_converge() -> Result<()> {
         ensure!(reply.error_code() == Some("UNAVAILABLE"), "EACH_QUORUM during a cut: {reply}");
     }
     // These writes exceed the memory for write retries, so anti-entropy has to deliver some.
-    let dropped = cluster.metric(1, "moim_tasks_dropped_total")?;
+    // The leader of a key keeps its retries, and that can be any server of the data centre.
+    let dropped = || -> Result<f64> {
+        east.iter().map(|&server| cluster.metric(server, "moim_tasks_dropped_total")).sum()
+    };
+    let dropped_before = dropped()?;
     let large = fill(1, "large", 512, 16 << 10)?;
-    ensure!(cluster.metric(1, "moim_tasks_bytes")? <= f64::from(RETRY_BYTES_MAX));
-    ensure!(cluster.metric(1, "moim_tasks_dropped_total")? > dropped, "no retry was dropped");
+    for server in east {
+        ensure!(cluster.metric(server, "moim_tasks_bytes")? <= f64::from(RETRY_BYTES_MAX));
+    }
+    ensure!(dropped()? > dropped_before, "no retry was dropped");
 
     cluster.heal()?;
     for (written, servers) in [(&in_east, west), (&in_west, east), (&large, west)] {
