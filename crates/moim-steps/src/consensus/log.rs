@@ -11,12 +11,21 @@ use moim_state::node_state::NodeState;
 
 use super::Consensus;
 
+/// An entry of this size can be slow enough for its requests to be repeated, and can be dropped before they arrive.
+const LARGE_ENTRY_BYTES: u64 = 1 << 20;
+
+/// The most outcomes that outlast such an entry, and the most bytes of each.
+const KEPT_OUTCOMES_MAX: usize = 16;
+const KEPT_OUTCOME_BYTES_MAX: usize = 256;
+
 /// Consecutive entries, of which the last is the one that was applied last.
 #[derive(Debug, Default)]
 pub(super) struct Log {
     entries: VecDeque<Arc<Entry>>,
     /// For each origin, at least the highest number of its requests in the log. A new request needs no search.
     highest: BTreeMap<(NodeId, u64), u64>,
+    /// The outcomes of the last large entry that was dropped.
+    kept_outcomes: Vec<(RequestKey, Bytes)>,
 }
 
 impl Log {
@@ -35,7 +44,14 @@ impl Log {
         while self.entries.len() > 1
             && let Some(entry) = self.entries.pop_front_if(|entry| entry.state.index <= index)
         {
-            *bytes -= entry.memory_bytes();
+            let entry_bytes = entry.memory_bytes();
+            *bytes -= entry_bytes;
+            if entry_bytes >= LARGE_ENTRY_BYTES {
+                let short = entry.replies.iter().filter(|it| it.1.len() <= KEPT_OUTCOME_BYTES_MAX);
+                // A slice would keep the whole entry in memory.
+                let copies = short.map(|(id, outcome)| (*id, Bytes::copy_from_slice(outcome)));
+                self.kept_outcomes = copies.take(KEPT_OUTCOMES_MAX).collect();
+            }
         }
         if let (1, Some(last)) = (self.entries.len(), self.entries.back()) {
             self.highest
@@ -77,6 +93,9 @@ impl Log {
 
     /// The encoded outcome of a request with this stamp, if it has run.
     pub(super) fn outcome_of(&self, id: RequestKey, stamp: Hlc) -> Option<&Bytes> {
+        if let Some((_, outcome)) = self.kept_outcomes.iter().find(|it| it.0 == id) {
+            return Some(outcome);
+        }
         self.highest.get(&id.origin).filter(|&&highest| highest >= id.number)?;
         let entries = self.later_than(Hlc::from_u64(stamp.as_u64().saturating_sub(1)));
         let mut replies = entries.flat_map(|entry| &entry.replies);
@@ -99,5 +118,32 @@ impl Consensus {
                 group.is_last_entry_old = index == group.hard.applied.index;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_protocol::consensus::{Contents, RowWrite, State};
+
+    use super::*;
+
+    #[test]
+    fn the_outcome_of_a_large_entry_outlasts_it() {
+        let id = |number| RequestKey { origin: (NodeId(number), 1), number };
+        let (mut log, mut bytes) = (Log::default(), 0);
+        for (index, row_bytes) in [(1, 1), (2, 2 << 20), (3, 1), (4, 1)] {
+            let contents = Contents {
+                state: State { index, time: Hlc::from_millis(index), ..State::default() },
+                before: Hlc::from_millis(index - 1),
+                rows: vec![RowWrite::Put(vec![0; 32].into(), vec![0; row_bytes].into())],
+                replies: vec![(id(index), "OK".into())],
+                ..Contents::default()
+            };
+            log.push(Arc::new(Entry::decode(contents.encode()).unwrap()), &mut bytes);
+            log.trim(index, &mut bytes);
+        }
+        let is_known = |number| log.outcome_of(id(number), Hlc::ZERO).is_some_and(|it| it == "OK");
+        assert_eq!([1, 2, 3, 4].map(is_known), [false, true, false, true]);
+        assert!(bytes < 1 << 20, "{bytes}");
     }
 }
