@@ -10,7 +10,8 @@ use crate::duration::print_ms;
 
 use super::list;
 use super::machines::locals;
-use crate::doctor::survey::{Silence, Survey};
+use super::servers::is_halted;
+use crate::doctor::survey::{Server, Silence, Survey};
 use crate::document::{Check, Finding};
 use crate::lag::{self, Lag};
 use crate::words::{self, describe_loss, namespaces_of};
@@ -36,10 +37,10 @@ fn missing_copies(counts: &CopyCounts, has_refills: bool, survey: &Survey) -> Op
     let CopyCounts { partitions, without_copy, copies_possible, .. } = *counts;
     let scope = format!("of {partitions} partitions of {}", namespaces_of(&counts.namespaces));
     let short: u32 = counts.by_copies.iter().take(copies_possible.into()).sum();
-    // Servers that were not sent the password are running, so their copies are probably live.
-    if survey.servers.iter().any(|it| matches!(it.answer, Err(Silence::PasswordWithheld))) {
+    if are_only_unchecked(survey) {
         let problem = format!("{short} {scope} have copies that the doctor could not check.");
-        let remedy = "Run `moim doctor --addr` with the address of another server.";
+        let remedy =
+            "Run `moim doctor --addr` with the address of another server. Do not stop any server.";
         return (short > 0).then(|| Finding::warning(Check::Copies, problem, remedy));
     }
     if without_copy > 0 && has_refills {
@@ -73,6 +74,15 @@ fn missing_copies(counts: &CopyCounts, has_refills: bool, survey: &Survey) -> Op
         )),
         _ => Some(Finding::warning(Check::Copies, format!("{short} {scope} lack a copy."), remedy)),
     }
+}
+
+/// Whether some servers were not sent the password, and no other has failed. Those servers run, so their copies are
+/// probably live.
+fn are_only_unchecked(survey: &Survey) -> bool {
+    let is_unchecked = |it: &Server| matches!(it.answer, Err(Silence::PasswordWithheld));
+    let is_sound = |it: &Server| it.answer.as_ref().is_ok_and(|answer| !is_halted(answer));
+    survey.servers.iter().any(is_unchecked)
+        && survey.servers.iter().all(|it| is_unchecked(it) || is_sound(it))
 }
 
 /// The remedy for missing copies if every server runs and is connected.

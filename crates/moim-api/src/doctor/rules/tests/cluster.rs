@@ -239,6 +239,10 @@ fn servers_that_were_not_sent_the_password_count_as_running() {
     let last = check(&survey).pop().unwrap();
     assert!(last.consequence && last.remedy.starts_with("Repair the network"), "{last:?}");
     assert!(last.severity == Warning && last.problem.contains("could not check"), "{last:?}");
+
+    survey.servers[2].answer = Err(Silence::Failed("connection refused".to_owned()));
+    let copies = check(&survey).into_iter().find(|it| it.check == Check::Copies).unwrap();
+    assert_eq!(copies.severity, Critical, "a dead server makes the lack of copies real");
 }
 
 #[test]
