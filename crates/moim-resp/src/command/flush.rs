@@ -15,12 +15,12 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use moim_commands::check_flush;
 use moim_core::NamespaceId;
-use moim_protocol::api::{Action, Failure};
+use moim_protocol::api::{Action, Failure, NotReady};
 use moim_protocol::membership::Replace;
 use moim_protocol::namespace::Namespace;
 use moim_protocol::program::GROUP_KEYS_MAX;
 use moim_protocol::{Outcome, Request};
-use moim_router::keyspace::counts::{Counts, Population};
+use moim_router::keyspace::counts::{Counts, Population, is_restoring};
 use moim_router::keyspace::{Walk, flush as one_step};
 use moim_router::{Fill, REPLACEMENTS_MAX, failure};
 
@@ -251,6 +251,10 @@ async fn targets(
     let (origins, ids): (Vec<_>, Vec<_>) = server.node.namespaces(|all| {
         origins.iter().filter_map(|&origin| Some((origin, all.by_origin(origin)?.id()))).unzip()
     });
+    // An empty namespace gets no request that the restore could reject.
+    if let Some(&id) = ids.iter().find(|&&id| is_restoring(&server.node, id)) {
+        return Err(failure::reply(&Failure::NotReady(NotReady::Restoring), id, &server.node));
+    }
     let counts = walk.current_counts(&ids).await;
     let target = |((origin, id), counts): ((_, _), Option<Counts>)| {
         let mut walk = walk.clone();

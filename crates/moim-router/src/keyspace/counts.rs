@@ -145,7 +145,7 @@ pub(super) async fn current(
 }
 
 /// Whether a backup is being restored into a namespace. Its counts still answer then, but clients must not see them.
-pub(super) fn is_restoring(node: &LocalNode, namespace: NamespaceId) -> bool {
+pub fn is_restoring(node: &LocalNode, namespace: NamespaceId) -> bool {
     node.record(|it| it.is_some_and(|it| it.backups.restores.contains_key(&namespace)))
 }
 
