@@ -182,14 +182,13 @@ impl Clients {
         drop((&mut self.serving_http).await);
     }
 
-    /// Waits until no command runs, or until `patience` has passed. Returns the rest of that time.
-    pub(super) async fn finish_commands(&mut self, patience: Duration) -> Duration {
+    /// Waits until no command runs, or until `patience` has passed.
+    pub(super) async fn finish_commands(&mut self, patience: Duration) {
         let begun = Instant::now();
         while self.server.has_running() && begun.elapsed() < patience {
             tokio::time::sleep(LOOK).await;
         }
         self.serving = None;
-        patience.saturating_sub(begun.elapsed())
     }
 
     /// Waits until the last replies to Redis clients are sent, or until `patience` has passed.

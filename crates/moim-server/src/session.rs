@@ -616,8 +616,11 @@ impl NodeSession {
     async fn finish(&self, clients: &mut Clients) {
         let timeout = Duration::from_millis(self.config.node.stop_timeout_ms.into());
         // A command such as `KEYS` sends several requests to all nodes, and a stopping node would reject the later ones.
-        let patience = clients.finish_commands(timeout).await;
+        let first_begun = Instant::now();
+        clients.finish_commands(timeout).await;
         self.stopping.served().await;
+        // A slow command must not cost the requests of the peers their replies.
+        let patience = timeout.saturating_sub(first_begun.elapsed()).max(DRAIN_WAIT.min(timeout));
         self.handle.input(Input::Stop);
         let begun = Instant::now();
         // The node must have taken the stop before having nothing to do means anything.
