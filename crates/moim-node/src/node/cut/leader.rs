@@ -26,9 +26,6 @@ const FAR_GROWTH_MAX: u32 = 2;
 /// After this many late attempts the limit doubles with each one. A single machine that was late in all is then left out.
 const SHORT_ATTEMPTS: u32 = 3;
 
-/// If a write may be on that machine alone, it is left out only after this many, when it has missed the longest limit too.
-const PATIENT_ATTEMPTS: u32 = SHORT_ATTEMPTS + NEAR_GROWTH_MAX.ilog2() + 1;
-
 /// The most attempts, including those that another cut has prevented.
 const ATTEMPTS_MAX: u32 = 10;
 
@@ -71,11 +68,15 @@ fn reply(request: RequestId, outcome: Outcome, state: &mut NodeState) {
     state.effects.push(Effect::Reply(request, outcome));
 }
 
+/// The first limit of a hold in milliseconds, and the most times that it grows.
+fn limits(state: &NodeState) -> (u32, u32) {
+    let is_far = state.record().is_some_and(ClusterRecord::spans_data_centres);
+    if is_far { (FAR_HOLD_MS, FAR_GROWTH_MAX) } else { (NEAR_HOLD_MS, NEAR_GROWTH_MAX) }
+}
+
 impl Taking {
     fn limit_ms(&self, state: &NodeState) -> u32 {
-        let is_far = state.record().is_some_and(ClusterRecord::spans_data_centres);
-        let (first_ms, growth_max) =
-            if is_far { (FAR_HOLD_MS, FAR_GROWTH_MAX) } else { (NEAR_HOLD_MS, NEAR_GROWTH_MAX) };
+        let (first_ms, growth_max) = limits(state);
         first_ms * growth_max.min(1 << self.late_attempts.saturating_sub(SHORT_ATTEMPTS))
     }
 
@@ -96,8 +97,10 @@ impl Taking {
         let machine = |node| Some(state.record()?.member(node)?.member.machine);
         let is_in_cut = |it: &&Namespace| self.only.map_or(!it.is_cache(), |id| id == it.origin());
         let needs_all = state.placement.namespaces().all().filter(is_in_cut).any(has_single_copies);
+        // A machine that may have the only copy of a write must first miss the longest limit too.
+        let more_attempts = if needs_all { limits(state).1.ilog2() + 1 } else { 0 };
         let is_left_out = |node: NodeId| {
-            self.late_attempts >= if needs_all { PATIENT_ATTEMPTS } else { SHORT_ATTEMPTS }
+            self.late_attempts >= SHORT_ATTEMPTS + more_attempts
                 && machine(node) != machine(state.own())
                 && self.always_late.contains(&node)
                 && self.always_late.iter().all(|&it| machine(it) == machine(node))
