@@ -269,7 +269,7 @@ fn an_export_has_the_writes_that_only_fallbacks_hold_or_says_that_it_may_not() -
     cluster.redis(1)?.expect(&["DEL", "k"])?;
     let marked = cluster.put(1, "/v1/restores/0", r#"{"backup": "b"}"#)?;
     ensure!(marked.status == 200, "{}", marked.text());
-    let reply = cluster.call(1, &["FLUSHDB"])?;
+    let reply = cluster.redis(1)?.call(&["FLUSHDB"])?;
     ensure!(reply.error_code() == Some("LOADING"), "FLUSHDB of sessions returned {reply}");
     cluster.moim(&["export", "-n", "1"])?.exited_with(1).map(drop)
 }
