@@ -95,7 +95,8 @@ impl Taking {
 
     fn begin_attempt(&mut self, state: &mut NodeState) {
         let machine = |node| Some(state.record()?.member(node)?.member.machine);
-        let is_in_cut = |it: &&Namespace| self.only.map_or(!it.is_cache(), |id| id == it.origin());
+        let is_in_cut =
+            |it: &&Namespace| self.only.map_or_else(|| !it.is_cache(), |id| id == it.origin());
         let needs_all = state.placement.namespaces().all().filter(is_in_cut).any(has_single_copies);
         // A machine that may have the only copy of a write must first miss the longest limit too.
         let more_attempts = if needs_all { limits(state).1.ilog2() + 1 } else { 0 };
