@@ -619,7 +619,7 @@ impl NodeSession {
         let first_begun = Instant::now();
         clients.finish_commands(timeout).await;
         self.stopping.served().await;
-        // A slow command must not cost the requests of the peers their replies.
+        // The peers' requests get some time, even if a command has used the whole timeout.
         let patience = timeout.saturating_sub(first_begun.elapsed()).max(DRAIN_WAIT.min(timeout));
         self.handle.input(Input::Stop);
         let begun = Instant::now();
