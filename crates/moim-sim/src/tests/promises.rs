@@ -242,6 +242,13 @@ fn a_request_in_doubt_survives_two_records_with_the_same_owners() {
     assert_passes(Settings { operations: 600, workload, ..Settings::of_seed(302_750) });
 }
 
+/// In this run, a write needs three copies. One owner is down, and its slow leader is replaced.
+#[test]
+#[ignore = "slow"]
+fn a_retry_above_a_majority_may_time_out_without_an_owner() {
+    assert_passes(Settings { operations: 1_000, ..Settings::of_seed(7_901_602) });
+}
+
 /// The reports of twenty short runs, each of which must pass.
 fn reports(profile: Profile) -> impl Iterator<Item = Report> {
     (1..=20).map(move |seed| {

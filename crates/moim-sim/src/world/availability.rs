@@ -80,6 +80,15 @@ impl World {
             && matches!(&entry.answer, Answer::Refused(why) if why.contains("CatchUp"))
     }
 
+    /// Whether a write has timed out early at its own node, as a retry does that cannot reach its level.
+    /// `docs/internals/edge-cases.md` says: "The write can get `-TIMEOUT`, because a retry counts no fallback."
+    fn is_unconfirmed_retry(&self, entry: &Operation) -> bool {
+        let timeout = format!("Timeout {{ node: {:?}", self.servers[entry.coordinator].id());
+        let due_us = entry.start.at_us + 1_000 * u64::from(self.options().request_timeout_ms);
+        matches!(&entry.answer, Answer::Unknown(why) if why.starts_with(&timeout))
+            && self.now_us < due_us
+    }
+
     /// Whether the owners that a request needs can be reached; `None` if that is not certain.
     fn has_enough_owners(&self, entry: &Operation) -> Option<bool> {
         let side = self.side_of(entry.coordinator)?;
@@ -125,7 +134,9 @@ impl World {
             let mut centres = (0..CENTRES).zip(needed.by_centre);
             // If copies are counted by data centre, no fallback replaces an owner in another data
             // centre.
-            let has_fallbacks = self.plan.by_centre == [0; CENTRES] && entry.key.sloppy;
+            let has_fallbacks = self.plan.by_centre == [0; CENTRES]
+                && entry.key.sloppy
+                && !(reached.len() >= majority && self.is_unconfirmed_retry(entry));
             // Fallbacks count only if at least one owner is reachable.
             let all = if has_fallbacks && !reached.is_empty() {
                 reached.len() + fallbacks
