@@ -518,6 +518,8 @@ rules! {
     OpenVotes "guard-open-votes",
     /// A request whose client has left during a stall is neither restamped nor sent to another leader.
     AbandonedRequests "guard-abandoned-requests",
+    /// A halted node reports a timeout only when the request can no longer run.
+    HaltWaits "guard-halt-waits",
     /// A fetch whose source is unreachable ends at once if it holds up work with another source.
     LostSources "guard-lost-sources",
     /// An owner settles a vote that a later round has replaced without a takeover.

@@ -46,6 +46,7 @@ mod cut;
 mod fences;
 mod gossip;
 mod groups;
+mod halt;
 mod inputs;
 mod lag;
 mod leases;
@@ -158,6 +159,8 @@ pub struct Node {
     announced: AnnouncedDigests,
     /// The other process with this node's id, if this node has halted because of it.
     duplicate: Option<Duplicate>,
+    /// The failures that a halted node has yet to report.
+    doubts: Option<Box<halt::Doubts>>,
 }
 
 impl Node {
@@ -200,6 +203,7 @@ impl Node {
             moved_early: Vec::new(),
             held: None,
             long_work: Vec::new(),
+            doubts: None,
             may_have_other_links: false,
             announced: AnnouncedDigests::restore(boot.stored_founding.as_ref()),
             duplicate: None,
@@ -301,6 +305,7 @@ impl Node {
             self.state.end_batch();
         }
         self.follow_switches();
+        self.delay_doubts();
         self.drop_ended_timers();
         if effects.is_empty() {
             std::mem::swap(effects, &mut self.state.effects);
@@ -470,25 +475,5 @@ impl Node {
             self.fence.oldest(),
         ];
         sources.into_iter().flatten().fold(self.state.clock.last(), Hlc::min)
-    }
-
-    /// Stops serving, because the disk failed or another process has this node's identity. Messages
-    /// that the gate holds are dropped, since their data will never be durable.
-    fn halt(&mut self, reason: String) {
-        if self.state.halted.is_some() {
-            return;
-        }
-        self.state.drop_held();
-        self.state.halted = Some(reason.clone());
-        self.reject_held_requests();
-        self.end_cuts();
-        self.advance_moments();
-        self.coordinator.end_all(&mut self.state);
-        self.fence.end_all(&mut self.state);
-        self.replica.end_all(&mut self.state);
-        self.anti_entropy.end_all(&mut self.state);
-        self.channels.end_all(&mut self.state);
-        debug_assert_eq!(self.operations(), 0, "operations remain after the node halted");
-        self.state.effects.push(Effect::Halted(reason));
     }
 }

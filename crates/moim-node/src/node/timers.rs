@@ -19,8 +19,9 @@ impl Node {
             Timer::Restamp(id) => self.coordinator.quorums_mut().on_restamp(id, state),
             Timer::SlowLoad(id) => self.coordinator.quorums_mut().on_slow_load(id, state),
             Timer::OwnersLate(id) => self.coordinator.quorums_mut().on_owners_late(id, state),
-            // Every turn ends by advancing the deadlines, the steps, the deliveries and the batch.
+            // Every turn ends by advancing the deadlines, the steps, the deliveries, the batch and the doubts.
             Timer::Expiry
+            | Timer::Doubts
             | Timer::Updates
             | Timer::Channels
             | Timer::RegionQueues

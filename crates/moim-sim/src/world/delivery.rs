@@ -188,7 +188,6 @@ impl World {
             Effect::Warning(text) => self.warnings.push(text),
             Effect::Halted(_) => {
                 self.count("nodes halted");
-                self.servers[node].halted_us = Some(self.now_us);
                 self.restart_cancelled_joiner(node);
             }
         }

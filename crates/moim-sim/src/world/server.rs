@@ -33,8 +33,6 @@ pub(crate) struct Server {
     pub(crate) time_offset_ms: Option<i64>,
     /// When the node's time last jumped, in microseconds of true time.
     pub(crate) time_moved_us: Option<u64>,
-    /// When its node last halted, in microseconds.
-    pub(crate) halted_us: Option<u64>,
     pub(crate) disk: Disk,
     /// `None` while it is down.
     pub(crate) node: Option<Node>,
@@ -197,7 +195,6 @@ impl Server {
             corrected: None,
             time_offset_ms: None,
             time_moved_us: None,
-            halted_us: None,
             disk: Disk::default(),
             node: None,
             starts: 0,

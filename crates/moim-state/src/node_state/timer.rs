@@ -38,6 +38,8 @@ pub enum Timer {
     Updates,
     /// Start the requests whose long work has been announced.
     LongWork,
+    /// A halted node should report the failure of a request that can no longer run.
+    Doubts,
     /// Resume the delivery of messages to subscribers, which had used up its turn's budget.
     Channels,
     /// A request in a consistent namespace should check on its owner, or try again.

@@ -94,10 +94,15 @@ impl AttemptOp {
     /// When this node stops waiting. No step starts after the deadline, but a write that has started in time gets more time
     /// for its reply. Otherwise a slow disk would lose popped jobs. A timeout that the client has set is exact.
     fn until_mono_ms(&self, state: &NodeState) -> u64 {
+        self.last_mono_ms(self.sent.is_some_and(|it| it.is_open(state)), state)
+    }
+
+    /// The end of the wait for an outcome. `is_open` says that the leader may still answer.
+    pub(super) fn last_mono_ms(&self, is_open: bool, state: &NodeState) -> u64 {
         if !self.request.has_grace() {
             return self.job.admitted.deadline_mono_ms;
         }
-        self.job.admitted.deadline(state).with_grace(self.sent.is_some_and(|it| it.is_open(state)))
+        self.job.admitted.deadline(state).with_grace(is_open)
     }
 
     fn next_route(&self, state: &NodeState) -> Option<Sent> {

@@ -36,8 +36,11 @@ mod selection;
 mod snapshot_reads;
 mod submission;
 
+use std::collections::BTreeMap;
+
 use moim_core::clock::Hlc;
 use moim_core::{NamespaceId, NodeId};
+use moim_protocol::RequestId;
 use moim_protocol::api::{Failure, ReplicaError, Request};
 use moim_protocol::message::OpId;
 use moim_protocol::message::fence::Answer;
@@ -201,6 +204,20 @@ impl Delivery {
                 self.refused(id, node, ReplicaError::Unreachable, state);
             }
         }
+    }
+
+    /// Until when another node may run each client's request, if it hears no more from this node.
+    pub fn deadlines(&self, state: &NodeState) -> BTreeMap<RequestId, u64> {
+        let deadline = |id| match self.operations.get(id)? {
+            Operation::Forward(op) => {
+                Some((op.job.origin.client()?, op.job.admitted.deadline_mono_ms))
+            }
+            Operation::Attempt(op) => {
+                Some((op.job.origin.client()?, op.last_mono_ms(false, state)))
+            }
+            _ => None,
+        };
+        self.operations.ids().into_iter().filter_map(deadline).collect()
     }
 
     /// Ends all operations as if their deadlines had passed.

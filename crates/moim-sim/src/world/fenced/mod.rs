@@ -268,13 +268,7 @@ impl<'world> Act<'world> {
             }
             Outcome::Failed(failure) if is_definite(failure) => End::Refused,
             Outcome::Failed(_) => {
-                // A node that halts answers at once, although the request may have been given more time.
-                // `docs/reference/limits.md` says: "three more while a reachable owner works on it"
-                let has_halted =
-                    self.world.servers[request.node].halted_us >= Some(request.start_us);
-                let timeouts = if has_halted { 4 } else { 1 };
-                let timeout_us =
-                    MS * u64::from(timeouts * self.world.options().request_timeout_ms + 20);
+                let timeout_us = MS * u64::from(self.world.options().request_timeout_ms + 20);
                 request.end_us = request.end_us.max(request.start_us + timeout_us);
                 End::Unknown
             }
