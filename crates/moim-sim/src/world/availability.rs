@@ -85,7 +85,8 @@ impl World {
     fn is_unconfirmed_retry(&self, entry: &Operation) -> bool {
         let timeout = format!("Timeout {{ node: {:?}", self.servers[entry.coordinator].id());
         let due_us = entry.start.at_us + 1_000 * u64::from(self.options().request_timeout_ms);
-        matches!(&entry.answer, Answer::Unknown(why) if why.starts_with(&timeout))
+        !entry.call.is_read()
+            && matches!(&entry.answer, Answer::Unknown(why) if why.starts_with(&timeout))
             && self.now_us < due_us
     }
 
@@ -126,7 +127,7 @@ impl World {
         let fallbacks = record.ring.fallbacks_for(partition, &policy.n);
         let fallbacks =
             fallbacks.filter_map(|it| self.index_of(it)).filter(|it| side.contains(it)).count();
-        let is_met = |recorded| {
+        let is_met = |recorded, counts_fallbacks: bool| {
             let needed = self.plan.needed_among(recorded, owners.len());
             let of_centre = |centre: usize| {
                 reached.iter().filter(move |&&owner| self.plan.region_of(owner) == centre)
@@ -134,9 +135,8 @@ impl World {
             let mut centres = (0..CENTRES).zip(needed.by_centre);
             // If copies are counted by data centre, no fallback replaces an owner in another data
             // centre.
-            let has_fallbacks = self.plan.by_centre == [0; CENTRES]
-                && entry.key.sloppy
-                && !(reached.len() >= majority && self.is_unconfirmed_retry(entry));
+            let has_fallbacks =
+                self.plan.by_centre == [0; CENTRES] && entry.key.sloppy && counts_fallbacks;
             // Fallbacks count only if at least one owner is reachable.
             let all = if has_fallbacks && !reached.is_empty() {
                 reached.len() + fallbacks
@@ -146,7 +146,8 @@ impl World {
             all.min(owners.len()) >= usize::from(needed.all)
                 && centres.all(|(centre, of)| of_centre(centre).count() >= usize::from(of))
         };
-        Some(is_met(entry.r) && is_met(entry.w))
+        let is_retry = reached.len() >= majority && self.is_unconfirmed_retry(entry);
+        Some(is_met(entry.r, true) && is_met(entry.w, !is_retry))
     }
 
     /// Returns a node and the nodes that it reaches. Returns `None` if any of them is unhealthy or
