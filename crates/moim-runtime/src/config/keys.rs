@@ -410,7 +410,10 @@ pub(super) const KEYS: &[Key<Config>] = &[
         node.stop_linger_ms,
         "How long a stopping node keeps idle Redis clients connected after it has closed its ports. Active clients are disconnected after a reply."
     ),
-    key!(node.stop_timeout_ms, "How long a stopping node waits for requests in progress."),
+    key!(
+        node.stop_timeout_ms,
+        "How long a stopping node waits for requests in progress. Those of its peers get up to a second more."
+    ),
     key!(
         node.assumed_cores,
         "The number of cores from which shards = 'auto' chooses. 0 means the cores that the process may use. Do not use it in production."
