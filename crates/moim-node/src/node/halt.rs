@@ -1,7 +1,7 @@
 //! Stops a node whose disk has failed, or whose identity another process has.
 //!
-//! The node ends all its operations at once, but other nodes may still run what it has sent them. A client reads the key
-//! after a timeout, and then trusts what it has read. So such a failure is reported only when its request can no longer run.
+//! The node ends all its operations at once, but other nodes may still run what it has sent them. A client may read the key
+//! after a timeout, to learn the outcome. So the node reports such a failure no sooner than a node that is cut off would.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ impl Node {
         if state.halted.is_some() {
             return;
         }
-        if state.keeps(Safeguard::HaltWaits) {
+        if state.peers.iter().next().is_some() && state.keeps(Safeguard::HaltWaits) {
             self.doubts = Some(Box::new(Doubts {
                 deadlines: self.coordinator.delivery_mut().deadlines(state),
                 others_mono_ms: state.now.mono_ms + u64::from(state.options.request_timeout_ms),
@@ -69,7 +69,7 @@ impl Node {
     }
 }
 
-/// Whether the outcome tells its client to read the key. [`Failure::Undecided`] says that the write can still come later.
+/// Whether the outcome leaves a write in doubt. No wait would settle [`Failure::Undecided`], which has no deadline.
 fn is_in_doubt(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Failed(Failure::Timeout { .. } | Failure::Outranked { .. }) => true,
