@@ -44,8 +44,7 @@ impl Context<'_> {
 
 /// Says what failed, whether the request may have been applied, and what the user can do.
 pub fn describe(failure: &Failure, context: Context<'_>) -> String {
-    const UNKNOWN: &str =
-        "the request may or may not have been applied, so read the key before you retry a write";
+    const UNKNOWN: &str = "the request may or may not take effect, so retry a write only if it is safe to apply twice";
     match failure {
         Failure::Unavailable { intent, level, needed, got: 0, missing } if missing.is_empty() => {
             format!(
