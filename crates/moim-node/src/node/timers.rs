@@ -29,6 +29,9 @@ impl Node {
             Timer::Submission(id) => self.coordinator.delivery_mut().on_submission_timer(id, state),
             Timer::Attempt(id) => self.coordinator.delivery_mut().on_attempt_timer(id, state),
             Timer::SlowAttempt(id) => self.coordinator.delivery_mut().on_slow_attempt(id, state),
+            Timer::RemoteReads(id) => {
+                self.coordinator.delivery_mut().on_remote_reads_timer(id, state)
+            }
             Timer::Probe(peer) => state.advance_probe(peer),
             Timer::LongWork => {
                 for request in std::mem::take(&mut self.long_work) {

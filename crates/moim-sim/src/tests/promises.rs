@@ -249,6 +249,14 @@ fn a_retry_above_a_majority_may_time_out_without_an_owner() {
     assert_passes(Settings { operations: 1_000, ..Settings::of_seed(7_901_602) });
 }
 
+/// In this run, two owners reject the write-back that brings a retry to its level in other regions.
+#[test]
+#[ignore = "slow"]
+fn a_retry_that_has_run_waits_for_room_at_its_owners() {
+    let (workload, seed) = (Some(Workload::Collections), Settings::of_seed(1_066_925_280));
+    assert_passes(Settings { operations: 2_250, workload, pages: true, ..seed });
+}
+
 /// The reports of twenty short runs, each of which must pass.
 fn reports(profile: Profile) -> impl Iterator<Item = Report> {
     (1..=20).map(move |seed| {

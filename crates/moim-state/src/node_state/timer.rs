@@ -26,6 +26,8 @@ pub enum Timer {
     ReadBatch(OpId),
     /// A read that has not trusted its fallbacks should start again.
     ReadAgain(OpId),
+    /// A retry whose reads have met a full queue should read its keys again.
+    RemoteReads(OpId),
     /// An operation that a ring change has held up starts again.
     RingRetry(OpId),
     /// A write that may not use fallbacks yet should try its owners again.

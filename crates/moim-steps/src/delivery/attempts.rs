@@ -26,7 +26,7 @@ use crate::route_facts;
 const POLL_MS: u64 = 200;
 
 /// A request pauses for this many milliseconds when it has had [`QUICK_RETRIES`], or when all owners have declined it.
-const PAUSE_MS: u64 = 20;
+pub(super) const PAUSE_MS: u64 = 20;
 const QUICK_RETRIES: u32 = 4;
 
 /// The number of peers that are considered as relays to an owner.

@@ -18,13 +18,15 @@ use moim_protocol::api::{Action, Failure, Outcome, Request};
 use moim_protocol::message::OpId;
 use moim_protocol::namespace::PAIR_BYTES_MAX;
 use moim_protocol::route::Voting;
+use moim_protocol::rule::Safeguard;
 use moim_protocol::voting::needs_other_regions;
 use moim_replication::quorums::{Job, Origin, Quorums};
 use moim_state::admitted::AdmittedRequest;
-use moim_state::node_state::NodeState;
+use moim_state::node_state::{NodeState, Timer};
 use moim_state::owners::majority;
 
 use super::Delivery;
+use super::attempts::PAUSE_MS;
 use super::operations::Operation;
 
 /// The most reads of one request at once.
@@ -37,6 +39,8 @@ pub(super) struct RemoteReadOp {
     request: Request,
     unread: BTreeSet<Bytes>,
     awaited: usize,
+    /// Whether a read has met a full queue, so that all keys must be read again.
+    is_overloaded: bool,
     /// The outcome of a request that has run already.
     outcome: Option<Outcome>,
 }
@@ -50,6 +54,12 @@ pub(super) fn are_needed(Job { origin, admitted }: &Job, request: &Request) -> b
         && (origin.is_of_client() || matches!(origin, Origin::Forwarded(..)))
 }
 
+/// The keys that a retry must bring to its write level.
+fn named_keys(request: &Request) -> BTreeSet<Bytes> {
+    let named = request.action.programs().iter().flat_map(|it| &it.keys).chain([&request.key]);
+    named.filter(|key| Region::of_key(key).is_none()).cloned().collect()
+}
+
 impl Delivery {
     pub(super) fn begin_remote_reads(&mut self, job: Job, request: Request, state: &mut NodeState) {
         let reading =
@@ -61,7 +71,14 @@ impl Delivery {
         // The reads have the request's deadline, so it needs no timer.
         self.advance_remote_reads(
             state.next_op(),
-            Box::new(RemoteReadOp { job, request, unread, awaited: 0, outcome: None }),
+            Box::new(RemoteReadOp {
+                job,
+                request,
+                unread,
+                awaited: 0,
+                is_overloaded: false,
+                outcome: None,
+            }),
             state,
         );
     }
@@ -84,8 +101,7 @@ impl Delivery {
         if is_reached || matches!(outcome, Outcome::Failed(_)) {
             return self.quorums.finish(job.origin, outcome, state);
         }
-        let named = request.action.programs().iter().flat_map(|it| &it.keys).chain([&request.key]);
-        let unread = named.filter(|key| Region::of_key(key).is_none()).cloned().collect();
+        let unread = named_keys(&request);
         // Both levels include a majority of the group, which has the writes.
         let all = job.admitted.replication().copies;
         let r = match w {
@@ -97,7 +113,14 @@ impl Delivery {
             job.admitted.deadline_mono_ms = job.admitted.deadline(state).for_retry();
         }
         let request = Request { r: Some(r), ..request };
-        let op = RemoteReadOp { job, request, unread, awaited: 0, outcome: Some(outcome) };
+        let op = RemoteReadOp {
+            job,
+            request,
+            unread,
+            awaited: 0,
+            is_overloaded: false,
+            outcome: Some(outcome),
+        };
         self.advance_remote_reads(state.next_op(), Box::new(op), state);
     }
 
@@ -109,11 +132,29 @@ impl Delivery {
         state: &mut NodeState,
     ) {
         let Some(Operation::RemoteRead(mut op)) = self.operations.remove(id) else { return };
-        if let Some(failure) = failure {
-            return self.fail_remote_reads(*op, Some(failure), state);
-        }
         op.awaited -= 1;
-        self.advance_remote_reads(id, op, state);
+        // A request that has run can only fail with a timeout, so it uses its time first.
+        let may_repeat = op.outcome.is_some()
+            && state.now.mono_ms + PAUSE_MS < op.job.admitted.deadline_mono_ms
+            && state.keeps(Safeguard::RetryInDoubt);
+        match failure {
+            Some(failure) if failure.is_overload() && may_repeat => op.is_overloaded = true,
+            Some(_) => return self.fail_remote_reads(*op, failure, state),
+            None if op.is_overloaded => {}
+            None => return self.advance_remote_reads(id, op, state),
+        }
+        if op.awaited == 0 {
+            state.timers.set(state.now.mono_ms + PAUSE_MS, Timer::RemoteReads(id));
+        }
+        self.operations.insert(id, Operation::RemoteRead(op));
+    }
+
+    /// Begins the reads of a retry again after a pause.
+    pub fn on_remote_reads_timer(&mut self, id: OpId, state: &mut NodeState) {
+        if let Some(Operation::RemoteRead(mut op)) = self.operations.remove(id) {
+            (op.unread, op.is_overloaded) = (named_keys(&op.request), false);
+            self.advance_remote_reads(id, op, state);
+        }
     }
 
     fn advance_remote_reads(&mut self, id: OpId, mut op: Box<RemoteReadOp>, state: &mut NodeState) {
