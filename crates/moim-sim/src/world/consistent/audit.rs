@@ -74,8 +74,11 @@ impl Act<'_> {
     /// Waits until all nodes are ready and can vote in all their groups.
     fn settle(&mut self) -> Verdict {
         let can_vote = |it: GroupsView| it.without_vote + it.without_majority + it.copying == 0;
-        let is_settled =
-            |world: &World| world.is_ready() && world.nodes().all(|node| can_vote(node.groups()));
+        let is_settled = |world: &World| {
+            world.is_ready()
+                && !world.has_long_turn()
+                && world.nodes().all(|node| can_vote(node.groups()))
+        };
         for _ in 0..SETTLING_US_MAX / LOOK_US {
             self.world.run_until(LOOK_US, |_| false);
             if is_settled(self.world) {
