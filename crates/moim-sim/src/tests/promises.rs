@@ -257,6 +257,14 @@ fn a_retry_that_has_run_waits_for_room_at_its_owners() {
     assert_passes(Settings { operations: 2_250, workload, pages: true, ..seed });
 }
 
+/// In this run, two owners finish their leave before a server with a new disk has compared with them.
+#[test]
+#[ignore = "slow"]
+fn a_refill_ends_if_the_owner_that_it_awaits_has_left() {
+    let (workload, seed) = (Some(Workload::Consistent), Settings::of_seed(1_066_926_308));
+    assert_passes(Settings { operations: 2_250, workload, ..seed });
+}
+
 /// The reports of twenty short runs, each of which must pass.
 fn reports(profile: Profile) -> impl Iterator<Item = Report> {
     (1..=20).map(move |seed| {

@@ -199,6 +199,12 @@ impl Completeness {
             let owned: BTreeSet<_> = losses::refillable(refill.terms, placement).collect();
             refill.keep(|partition| owned.contains(&partition));
             refill.block_unshared(placement);
+            // The owner for which a partition has waited may be gone, and then no further comparison would end it.
+            let terms = refill.terms;
+            for partition in refill.partly_compared() {
+                self.note_lost(terms, partition, placement);
+                self.refill.iter_mut().for_each(|it| it.judge(partition, placement));
+            }
         }
     }
 

@@ -188,6 +188,19 @@ impl Refill {
         let Some(peer_filled) = scanned.map(|was_filled| was_filled && peer_filled) else { return };
         let Some(compared) = self.pending.get_mut(&partition) else { return };
         *compared.entry(peer).or_default() |= peer_filled;
+        self.judge(partition, placement);
+    }
+
+    /// Returns the partitions that have begun their comparisons, but need more.
+    pub(super) fn partly_compared(&self) -> Vec<Partition> {
+        let begun =
+            self.pending.iter().filter(|(at, it)| !it.is_empty() && !self.unmerged.contains(at));
+        begun.map(|(&at, _)| at).collect()
+    }
+
+    /// Ends the comparisons of a partition if they are enough for its present owners.
+    pub(super) fn judge(&mut self, partition: Partition, placement: &Placement) {
+        let Some(compared) = self.pending.get(&partition) else { return };
         let is_move = self.held.is_some();
         if !is_enough(placement, partition, compared, is_move, true) {
             return;
