@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 
 use moim_node::Node;
 use moim_protocol::api::{DiskRoom, Failure, NotReady, Outcome};
+use moim_protocol::message::Message;
+use moim_protocol::message::fence::{self, Call, CallBody, FenceMessage};
 
 use super::World;
 use super::clients::namespace;
@@ -23,6 +25,8 @@ const STILL_US: u64 = 2_000_000;
 /// The same if clocks are set far off. `docs/runbooks/wrong-clock.md` says: "A replica rejects
 /// timestamps that are too far ahead of its time".
 const STILL_FAR_OFF_US: u64 = 12_000_000;
+/// An overload explains a timeout only if it was still seen this long before, in microseconds.
+const LASTING_OVERLOAD_US: u64 = 250_000;
 
 impl World {
     /// A request has ended.
@@ -65,10 +69,29 @@ impl World {
     ///
     /// A full store of hints counts too. `docs/reference/settings.md` says: "Above it, new hints are
     /// rejected as overload."
+    ///
+    /// `docs/errors.md` says: "A write that may have run gets `TIMEOUT` instead of an overload."
     fn is_at_limit(&self, entry: &Operation) -> bool {
         let (Answer::Refused(why) | Answer::Unknown(why)) = &entry.answer else { return false };
-        (self.plan.tight && (entry.met_overload() || why.contains("HintsFull")))
+        let since_us = self.now_us.saturating_sub(LASTING_OVERLOAD_US).max(entry.start.at_us);
+        let has_waited = why.starts_with("Timeout")
+            && self.servers[entry.coordinator].overloaded_us >= Some(since_us);
+        (self.plan.tight && (entry.met_overload() || has_waited || why.contains("HintsFull")))
             || ["Conflict", "TooLarge"].iter().any(|kind| why.contains(kind))
+    }
+
+    /// Records that a message tells a node of a leader's full queue.
+    pub(super) fn note_overload(&mut self, node: usize, message: &Message) {
+        let Message::Fence(message) = message else { return };
+        let calls = match &**message {
+            FenceMessage::Call(call) => std::slice::from_ref(call),
+            FenceMessage::Calls(calls) => calls,
+            _ => return,
+        };
+        let is_overload = |call: &Call| matches!(&call.body, CallBody::Answer(_, fence::Answer::Declined(why) | fence::Answer::Failed(why)) if why.is_overload());
+        if calls.iter().any(is_overload) {
+            self.servers[node].overloaded_us = Some(self.now_us);
+        }
     }
 
     /// Whether a request has failed without effect, because its leader was fetching a paged

@@ -350,6 +350,7 @@ impl World {
         let current = self.servers[to].peers.get(&from) == Some(&connection);
         if current && !self.network.has_vanished(connection) {
             let sender = self.servers[from].id();
+            self.note_overload(to, &message);
             self.hand(to, Input::Peer(sender, message));
         }
     }

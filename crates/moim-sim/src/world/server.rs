@@ -33,6 +33,8 @@ pub(crate) struct Server {
     pub(crate) time_offset_ms: Option<i64>,
     /// When the node's time last jumped, in microseconds of true time.
     pub(crate) time_moved_us: Option<u64>,
+    /// When a leader last rejected one of its requests because of a full queue.
+    pub(crate) overloaded_us: Option<u64>,
     pub(crate) disk: Disk,
     /// `None` while it is down.
     pub(crate) node: Option<Node>,
@@ -195,6 +197,7 @@ impl Server {
             corrected: None,
             time_offset_ms: None,
             time_moved_us: None,
+            overloaded_us: None,
             disk: Disk::default(),
             node: None,
             starts: 0,
