@@ -116,6 +116,27 @@ pub fn value(id: usize) -> String {
     format!("v{id}")
 }
 
+/// The requests without the reads that have missed `key` while the clocks disagreed about its deadline. `docs/guarantees.md`
+/// says: "Each server uses its own time, so one can still find a key that another has reported as expired."
+pub fn without_early_misses(
+    requests: &[Request],
+    key: usize,
+    (from_us, to_us): DeadlineUs,
+) -> Vec<Request> {
+    let mut requests = requests.to_vec();
+    for request in requests.iter_mut().filter(|it| it.is_read()) {
+        let End::Replied(end, reply) = &request.end else { continue };
+        let mut seen = request.commands.iter().flat_map(|it| it.keys()).zip(reply);
+        if end.at_us >= from_us
+            && request.start.at_us <= to_us
+            && seen.any(|it| it.0 == key && it.1 == NIL)
+        {
+            request.end = End::Unknown;
+        }
+    }
+    requests
+}
+
 /// Judges a race. Its last request has read all keys after healing.
 pub fn check(requests: &[Request], deadline_us: Option<DeadlineUs>) -> Result<(), String> {
     let is_judged = |&id: &usize| match requests[id].end {
@@ -244,6 +265,21 @@ mod tests {
 
     fn passes(requests: &[Request]) -> bool {
         check(requests, Some((1_000 * DEADLINE_MS, 1_000 * DEADLINE_MS))).is_ok()
+    }
+
+    #[test]
+    fn a_miss_before_a_hit_is_excused_only_while_the_clocks_disagree() {
+        let requests = [
+            at((1, 2), &[SetExpiring(0)], "OK"),
+            at((8, 9), &[Get(0)], "nil"),
+            at((10, 11), &[Get(0)], "v0"),
+        ];
+        let is_excused = |window_us| {
+            check(&without_early_misses(&requests, 0, window_us), Some(window_us)).is_ok()
+        };
+        assert!(check(&requests, Some((7_000, 13_000))).is_err());
+        assert!(is_excused((7_000, 13_000)));
+        assert!(!is_excused((9_500, 10_500)));
     }
 
     #[test]

@@ -306,6 +306,13 @@ impl Races {
             let shift_us = if *has_wrong_clock { SHIFT_MS_MAX * MS } else { 0 };
             let deadline_us = deadline.map(|(_, us)| (us.saturating_sub(shift_us), us + shift_us));
             races::check(requests, deadline_us)
+                .or_else(|what| match deadline_us {
+                    Some(window_us) if *has_wrong_clock => races::check(
+                        &races::without_early_misses(requests, EXPIRING, window_us),
+                        deadline_us,
+                    ),
+                    _ => Err(what),
+                })
                 .map_err(|what| (Property::AnswersHaveAnOrder, format!("race {race}: {what}")))?;
         }
         self.listings.violation.take().map_or(Ok(()), |it| Err((Property::ListingsAreRight, it)))
