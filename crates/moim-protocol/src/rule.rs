@@ -520,6 +520,8 @@ rules! {
     AbandonedRequests "guard-abandoned-requests",
     /// A halted node reports a timeout only when the request can no longer run.
     HaltWaits "guard-halt-waits",
+    /// An owner that has stored a write still counts in its later rounds, even if it has restarted since.
+    EarlierHolders "guard-earlier-holders",
     /// A fetch whose source is unreachable ends at once if it holds up work with another source.
     LostSources "guard-lost-sources",
     /// An owner settles a vote that a later round has replaced without a takeover.

@@ -56,6 +56,9 @@ impl Quorums {
         }
         state.clock.observe(by);
         if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
+            if op.exposure.holders.contains(&node) {
+                return self.write_vote(id, node, Vote::Stored, state);
+            }
             op.meets_eviction |= held_ms == HELD_SINCE_EVICTION;
             op.exposure.is_missed |= held_ms == MISSED_BY_STEP;
             if held_ms == HELD_BEFORE_START && op.may_be_forgotten_by(node, state) {
@@ -165,6 +168,7 @@ impl Quorums {
             op.depends_on_silent_owner(state) && !state.has_bug(Mutation::RestampAtOnce);
         if op.has_more_to_hear(may_have_been_read, state) {
             op.asked_again = true;
+            op.keep_holders(state);
             op.votes = op.votes.again(&op.admitted.owners);
             return self.send_round(op, None, state);
         }
@@ -222,6 +226,7 @@ impl Quorums {
             return self.read_again(origin, *op, state);
         }
         op.origin = Some(origin);
+        op.keep_holders(state);
         Self::place_anew(&mut op.admitted, state);
         op.votes = op.votes.again_among(votes_of(&op.admitted, state));
         op.stop_holding_sufficient_copy();
@@ -330,7 +335,7 @@ impl WriteOp {
 
     /// Whether this is a blind write. The write of a step in a sloppy namespace does not count,
     /// because the step may have missed the later version on a fallback.
-    fn is_independent(&self) -> bool {
+    pub(super) fn is_independent(&self) -> bool {
         let is_revision = match &self.stored.header {
             Header::Lww(version) => version.is_revision(),
             Header::Collection(_) => true,

@@ -32,11 +32,13 @@ pub(super) struct Exposure {
     pub(super) is_missed: bool,
     /// An owner whose connection has closed before it answered.
     pub(super) disconnected: Option<NodeId>,
+    /// The owners that have stored the write in earlier rounds. One that has restarted no longer knows that.
+    pub(super) holders: Vec<NodeId>,
 }
 
 impl Exposure {
     pub(super) fn since(stamped_mono_ms: u64) -> Self {
-        Self { stamped_mono_ms, is_missed: false, disconnected: None }
+        Self { stamped_mono_ms, is_missed: false, disconnected: None, holders: Vec::new() }
     }
 }
 
@@ -55,6 +57,14 @@ impl WriteOp {
     /// Whether an owner may have had the write before its connection closed.
     pub(super) fn may_be_forgotten_by(&self, owner: NodeId, state: &NodeState) -> bool {
         self.exposure.disconnected == Some(owner) && self.may_be_exposed(state)
+    }
+
+    /// Remembers the owners that have stored the write, before a round with the same timestamp discards their votes.
+    pub(super) fn keep_holders(&mut self, state: &NodeState) {
+        if self.is_independent() && state.keeps(Safeguard::EarlierHolders) {
+            let has_stored = |&owner: &NodeId| self.votes.of_owner(owner) == Some(&Vote::Stored);
+            self.exposure.holders.extend(self.admitted.owners.iter().copied().filter(has_stored));
+        }
     }
 
     fn may_be_exposed(&self, state: &NodeState) -> bool {
