@@ -166,7 +166,9 @@ impl Delivery {
             let mut admitted = match self.admit(&read, PAIR_BYTES_MAX, state) {
                 Ok(admitted) => admitted,
                 Err(failure) => {
-                    return self.fail_remote_reads(*op, Some(failure), state);
+                    op.awaited += 1;
+                    self.operations.insert(id, Operation::RemoteRead(op));
+                    return self.on_remote_read(id, Some(failure), state);
                 }
             };
             admitted.deadline_mono_ms = op.job.admitted.deadline_mono_ms;
