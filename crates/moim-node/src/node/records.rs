@@ -130,6 +130,7 @@ impl Node {
             || self.state.completeness.lost.iter().any(|it| record.is_deleted(it.namespace))
         {
             self.state.completeness.ring_changed(&self.state.placement);
+            self.state.clear_doubtful_trees();
         }
         self.state.bookmarks.is_changed = true;
         let has_begun =

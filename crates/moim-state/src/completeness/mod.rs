@@ -201,7 +201,7 @@ impl Completeness {
             refill.block_unshared(placement);
             // The owner for which a partition has waited may be gone, and then no further comparison would end it.
             let terms = refill.terms;
-            for partition in refill.partly_compared() {
+            for partition in refill.fully_compared(placement) {
                 self.note_lost(terms, partition, placement);
                 self.refill.iter_mut().for_each(|it| it.judge(partition, placement));
             }

@@ -191,11 +191,19 @@ impl Refill {
         self.judge(partition, placement);
     }
 
-    /// Returns the partitions that have begun their comparisons, but need more.
-    pub(super) fn partly_compared(&self) -> Vec<Partition> {
-        let begun =
-            self.pending.iter().filter(|(at, it)| !it.is_empty() && !self.unmerged.contains(at));
-        begun.map(|(&at, _)| at).collect()
+    /// Returns the unfinished partitions that all their remaining owners have supplied.
+    pub(super) fn fully_compared(&self, placement: &Placement) -> Vec<Partition> {
+        let is_supplied = |&(at, compared): &(&Partition, &VecMap<NodeId, bool>)| {
+            let is_awaited = |peer: &NodeId| {
+                placement.shares(*peer, at.get())
+                    && !placement.is_gone(*peer)
+                    && compared.get(peer) != Some(&true)
+            };
+            !compared.is_empty()
+                && !self.unmerged.contains(at)
+                && !placement.co_owners().iter().any(is_awaited)
+        };
+        self.pending.iter().filter(is_supplied).map(|(&at, _)| at).collect()
     }
 
     /// Ends the comparisons of a partition if they are enough for its present owners.
