@@ -30,7 +30,7 @@ impl Node {
             Timer::Attempt(id) => self.coordinator.delivery_mut().on_attempt_timer(id, state),
             Timer::SlowAttempt(id) => self.coordinator.delivery_mut().on_slow_attempt(id, state),
             Timer::RemoteReads(id) => {
-                self.coordinator.delivery_mut().on_remote_reads_timer(id, state)
+                self.coordinator.delivery_mut().on_remote_reads_timer(id, state);
             }
             Timer::Probe(peer) => state.advance_probe(peer),
             Timer::LongWork => {

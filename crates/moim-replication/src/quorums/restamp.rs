@@ -56,7 +56,7 @@ impl Quorums {
         }
         state.clock.observe(by);
         if let Some(Operation::Write(op)) = self.operations.get_mut(id) {
-            if op.exposure.holders.contains(&node) {
+            if held_ms == HELD_BEFORE_START && op.exposure.holders.contains(&node) {
                 return self.write_vote(id, node, Vote::Stored, state);
             }
             op.meets_eviction |= held_ms == HELD_SINCE_EVICTION;
