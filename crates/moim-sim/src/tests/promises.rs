@@ -265,6 +265,14 @@ fn a_refill_ends_if_the_owner_that_it_awaits_has_left() {
     assert_passes(Settings { operations: 2_250, workload, ..seed });
 }
 
+/// In this run, one shard of a lone server stalls after it has prepared its part.
+#[test]
+#[ignore = "slow"]
+fn a_stalled_shard_suspends_no_lock_of_a_sloppy_namespace() {
+    let (workload, seed) = (Some(Workload::Across), Settings::of_seed(1_066_928_539));
+    assert_passes(Settings { operations: 2_250, workload, ..seed });
+}
+
 /// The reports of twenty short runs, each of which must pass.
 fn reports(profile: Profile) -> impl Iterator<Item = Report> {
     (1..=20).map(move |seed| {

@@ -153,6 +153,14 @@ pub(super) fn is_first_linked_owner(
         == Some(state.own())
 }
 
+/// Whether a namespace is sloppy, and may be split. A stalled shard of this server is no split.
+pub(super) fn is_sloppy_split(namespace: NamespaceId, state: &NodeState) -> bool {
+    let placement = &state.placement;
+    let is_lost = |node| state.is_cut_off(node) && !placement.other_shards().contains(&node);
+    placement.policy(namespace).is_some_and(|it| it.sloppy)
+        && placement.other_members().into_iter().any(is_lost)
+}
+
 /// Whether most owners of a slot are on this side of a split, or can be reached through a peer.
 pub(super) fn has_majority(
     namespace: NamespaceId,

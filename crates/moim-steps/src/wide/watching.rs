@@ -19,7 +19,9 @@ use moim_replication::quorums::{Origin, WideCall};
 use moim_state::locks::{Lock, LockRequest, State, Verb};
 use moim_state::node_state::NodeState;
 
-use super::probes::{HOME_MS_MAX, SECOND_MS, Watch, has_majority, is_first_linked_owner};
+use super::probes::{
+    HOME_MS_MAX, SECOND_MS, Watch, has_majority, is_first_linked_owner, is_sloppy_split,
+};
 use super::recovery::Goal;
 use super::requests::{Cx, Terms};
 use super::state::Wide;
@@ -146,7 +148,6 @@ impl Wide {
             terms.r = None;
             terms.w = None;
         }
-        let is_sloppy = cx.state.placement.policy(namespace).is_some_and(|it| it.sloppy);
         let must_wait = if lock.is_merging {
             !watch.is_settled(&entries.owned, cx.state) && cx.state.keeps(WideRule::Settle)
         } else {
@@ -154,7 +155,7 @@ impl Wide {
         };
         if must_wait || entries.owned.is_empty() {
             let is_split = must_wait
-                && is_sloppy
+                && is_sloppy_split(namespace, cx.state)
                 && abandoned_ms >= SECOND_MS
                 && cx.state.keeps(WideRule::Suspend);
             for &slot in &entries.blocking {

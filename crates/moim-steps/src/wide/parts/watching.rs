@@ -15,7 +15,9 @@ use moim_state::locks::{Lock, voting_of};
 use moim_state::node_state::NodeState;
 
 use super::state::{Parts, PartsPhase, SentPart, Verdict, is_prepared};
-use crate::wide::probes::{HOME_MS_MAX, SECOND_MS, Watch, has_majority, is_first_linked_owner};
+use crate::wide::probes::{
+    HOME_MS_MAX, SECOND_MS, Watch, has_majority, is_first_linked_owner, is_sloppy_split,
+};
 use crate::wide::recovery::{Goal, lost_outcome};
 use crate::wide::requests::{Cx, Terms};
 use crate::wide::state::Wide;
@@ -49,9 +51,8 @@ fn update_outlook(id: &PartId, watch: &Watch, state: &mut NodeState) {
     let is_overdue =
         watch.is_overdue(state) || watch.since_mono_ms + oldest_ms <= state.now.mono_ms;
     let is_cut_off = !has_majority(namespace, voting, anchor, state);
-    let is_sloppy = || state.placement.policy(namespace).is_some_and(|it| it.sloppy);
     let outlook = match () {
-        () if is_cut_off && is_sloppy() => Outlook::Ignored,
+        () if is_cut_off && is_sloppy_split(namespace, state) => Outlook::Ignored,
         () if is_cut_off || is_overdue => Outlook::Stuck,
         () => Outlook::Soon,
     };
@@ -140,7 +141,7 @@ impl Wide {
         }
         txn.enter(Phase::Parts(Parts { phase: PartsPhase::Asking, by_anchor, bulk: None }));
         let may_suspend = txn.calls.len() < head.anchors.len()
-            && cx.state.placement.policy(namespace).is_some_and(|it| it.sloppy)
+            && is_sloppy_split(namespace, cx.state)
             && abandoned_ms >= SECOND_MS
             && cx.state.keeps(WideRule::Suspend);
         self.add_recovery(txn, Goal::Parts { may_forget: is_over, may_suspend });
