@@ -273,6 +273,14 @@ fn a_stalled_shard_suspends_no_lock_of_a_sloppy_namespace() {
     assert_passes(Settings { operations: 2_250, workload, ..seed });
 }
 
+/// In this run, an aborted step has eleven parts, and a node runs few operations at once.
+#[test]
+#[ignore = "slow"]
+fn the_records_of_an_aborted_step_are_deleted_although_the_queues_are_short() {
+    let (workload, seed) = (Some(Workload::Across), Settings::of_seed(1_066_928_547));
+    assert_passes(Settings { operations: 2_250, workload, pages: true, ..seed });
+}
+
 /// The reports of twenty short runs, each of which must pass.
 fn reports(profile: Profile) -> impl Iterator<Item = Report> {
     (1..=20).map(move |seed| {

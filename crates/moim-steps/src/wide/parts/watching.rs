@@ -107,9 +107,11 @@ impl Wide {
         let heads = || held.iter().filter_map(|id| Some(&cx.state.store.locks.parts.get(id)?.head));
         let Some(head) = heads().find(|it| is_over || it.state.is_open()) else { return };
         let head = head.in_state(head.state);
-        // This replica may only have missed the end of the step.
-        for (_, key) in held {
-            if let Some(target) = cx.state.placement.locate(namespace, key) {
+        // This replica may only have missed the end of the step. Reads of ended parts would just take the room of the calls below.
+        for id in held {
+            if cx.state.store.locks.parts.get(id).is_some_and(|it| it.head.state.is_open())
+                && let Some(target) = cx.state.placement.locate(namespace, &id.1)
+            {
                 cx.delivery.repair_orphan(&target, cx.state);
             }
         }
